@@ -57,7 +57,7 @@ use super::{
     Grant, GrantedNames, Lease,
     acquire::LeaseContext,
     cancel_on_drop::{CancelOnDrop, OpenCancels, cancel_timeout},
-    renewer::RenewalPolicy,
+    renewer::{Origin, RenewalPolicy},
     time_limit::TimeLimit,
 };
 use crate::{
@@ -382,7 +382,7 @@ impl Acquisition {
             state,
             self.policy,
             self.grace_period,
-            false,
+            Origin::Request,
         ) else {
             return Attempt::Retry;
         };

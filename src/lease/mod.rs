@@ -177,9 +177,9 @@ impl Lease {
         state: Arc<LeaseState>,
         policy: RenewalPolicy,
         grace_period: Duration,
-        is_resumed: bool,
+        origin: renewer::Origin,
     ) -> Option<Self> {
-        if !context.renewer.add_lease(grant.id, grant.name(), &state, policy, grace_period, is_resumed) {
+        if !context.renewer.add_lease(grant.id, grant.name(), &state, policy, grace_period, origin) {
             return None;
         }
         // Checked last, so that a lease can't be overlooked while the cluster changes.

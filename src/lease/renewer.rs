@@ -120,6 +120,13 @@ pub(super) struct RenewalPolicy {
     pub(super) has_grace_period: bool,
 }
 
+/// How a lease comes to the renewer.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Origin {
+    Request,
+    FailedTransfer { keeps_if_revoked: bool },
+}
+
 /// When the renewer leaves the release to the holder, whatever the policy says. A field of the policy would make each `Lease` larger.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kept {
@@ -338,8 +345,7 @@ impl Renewer {
     /// Replaces a request by its lease. That is renewed if its policy says so, and ends when the cluster reports its end.
     ///
     /// Returns false if the agent or client stops, or has begun to since the request. An agent that has failed to leave goes on after
-    /// it has cancelled its requests, and their leases must not be used (rule L1). A lease that `is_resumed` after a failed transfer
-    /// has no request.
+    /// it has cancelled its requests, and their leases must not be used (rule L1).
     pub(super) fn add_lease(
         &self,
         id: LeaseId,
@@ -347,13 +353,17 @@ impl Renewer {
         lease: &Arc<LeaseState>,
         policy: RenewalPolicy,
         grace_period: Duration,
-        is_resumed: bool,
+        origin: Origin,
     ) -> bool {
-        let kept = if lease.has_watchdog() { Kept::ForWatchdog } else { Kept::Never };
+        let kept = match origin {
+            _ if lease.has_watchdog() => Kept::ForWatchdog,
+            Origin::FailedTransfer { keeps_if_revoked: true } => Kept::IfRevoked,
+            Origin::FailedTransfer { .. } | Origin::Request => Kept::Never,
+        };
 
         let mut state = self.lock();
         let is_stopping = state.is_stopped || policy.has_grace_period && self.is_recalling();
-        let is_accepted = !is_stopping && (is_resumed || state.requested.remove(&id));
+        let is_accepted = !is_stopping && (origin != Origin::Request || state.requested.remove(&id));
         if is_accepted {
             let grace_ms = u32::try_from(ceil_ms(grace_period)).unwrap_or(u32::MAX);
             // A lease without renewals is meant to expire, but not to kill.

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use super::{Lease, LeaseState};
+use super::{Lease, LeaseState, renewer::Origin};
 use crate::{
     expiry::holder::LossReason,
     lease::TransferError,
@@ -29,6 +29,14 @@ const STOPPED: &str = "the agent or client in this process has stopped";
 pub struct Transferred {
     /// The new holder. `None` if the response with its name was lost.
     pub to: Option<NewHolder>,
+}
+
+/// What a lease gets back if there is no such waiter.
+#[derive(Clone, Copy)]
+struct BeforeTransfer {
+    node: NodeId,
+    grace_period: Duration,
+    keeps_if_revoked: bool,
 }
 
 /// Warns if a transfer fails or is cancelled, and so leaves a watchdog armed.
@@ -79,7 +87,7 @@ impl Lease {
     /// The same as [`transfer`](Self::transfer), for a lease that several tasks share in an `Arc`. From the first poll on,
     /// [`check`](Self::check) fails for all of them. If there is no such waiter, they can go on with the lease in the error.
     /// After any other error, and after dropping the future, a [watchdog](crate::LeaseRequest::watchdog) stays armed
-    /// until this lease is dropped or released.
+    /// until this lease is dropped or released. Unless the waiter has got the name, it then expires.
     ///
     /// # Errors
     /// See [`transfer`](Self::transfer).
@@ -101,7 +109,11 @@ impl Lease {
             let node = self.context.requester.node_id();
             let name = self.name().clone();
             self.needs_release.store(false, Ordering::Release);
-            let grace_period = self.context.renewer.grace_period(&self.grant.id);
+            let before = BeforeTransfer {
+                node,
+                grace_period: self.context.renewer.grace_period(&self.grant.id),
+                keeps_if_revoked: self.context.renewer.keeps_if_revoked(&self.grant.id),
+            };
             // From now on, nothing renews the lease.
             let was_in_renewer = self.context.renewer.remove(&self.grant.id);
             if !self.state.end(LossReason::Released) {
@@ -116,14 +128,14 @@ impl Lease {
                 });
             }
             if self.has_watchdog() {
-                return self.transfer_with_watchdog(to, node, grace_period).await;
+                return self.transfer_with_watchdog(to, before).await;
             }
 
             let (sender, receiver) = tokio::sync::oneshot::channel();
             let ended = self.clone_ended();
             self.context.requester.spawn(Box::pin(async move {
                 // If the caller has dropped its future, a returned lease is dropped here. That releases it.
-                let result = ended.request_transfer(to, node, grace_period).await;
+                let result = ended.request_transfer(to, before).await;
                 drop(ended);
                 drop(sender.send(result));
             }));
@@ -137,8 +149,7 @@ impl Lease {
     async fn transfer_with_watchdog(
         &self,
         to: TransferTo,
-        node: NodeId,
-        grace_period: Duration,
+        before: BeforeTransfer,
     ) -> Result<Transferred, TransferError> {
         let _warning = WarnOnDrop(&self.state);
         // The first poll only ends the lease, as without a watchdog. The Python package makes that poll on a thread of the program.
@@ -146,10 +157,9 @@ impl Lease {
 
         // The caller needs the time between the deadline and the kill to give the lease up.
         let left = self.state.last_deadline().since(self.state.clock().now());
-        let result =
-            runtime::timeout(left, self.request_transfer(to, node, grace_period)).await.unwrap_or_else(
-                |runtime::TimedOut| Err(self.unknown("no answer before the deadline of the lease")),
-            );
+        let result = runtime::timeout(left, self.request_transfer(to, before)).await.unwrap_or_else(
+            |runtime::TimedOut| Err(self.unknown("no answer before the deadline of the lease")),
+        );
 
         // The lease in the error has its own watchdog, which is armed already.
         if matches!(result, Ok(_) | Err(TransferError::NoSuchWaiter { .. })) {
@@ -181,8 +191,7 @@ impl Lease {
     async fn request_transfer(
         &self,
         to: TransferTo,
-        node: NodeId,
-        grace_period: Duration,
+        before: BeforeTransfer,
     ) -> Result<Transferred, TransferError> {
         let attempt = self.context.renewer.next_transfer_attempt();
         let call = Call::transfer(self.grant.id, to.clone(), attempt);
@@ -191,7 +200,7 @@ impl Lease {
             Ok(Outcome::Transferred { to }) => Ok(Transferred { to: Some(to) }),
             // Only an earlier copy of this request can have transferred the lease.
             Ok(Outcome::AlreadyEnded { state: FinalState::Transferred }) => Ok(Transferred { to: None }),
-            Ok(Outcome::NoSuchWaiter) => Err(self.resume_after_failed_transfer(to, node, grace_period).await),
+            Ok(Outcome::NoSuchWaiter) => Err(self.resume_after_failed_transfer(to, before).await),
             // The cluster forgets ended lease ids after a while. An earlier copy may have transferred the lease.
             Ok(Outcome::NotHolder) if answer.repeated => {
                 Err(self.unknown("the lease has ended, and the cluster has forgotten how"))
@@ -212,12 +221,7 @@ impl Lease {
     }
 
     /// There was no such waiter, so this process still holds the lease. After a renewal, the lease is valid again.
-    async fn resume_after_failed_transfer(
-        &self,
-        to: TransferTo,
-        node: NodeId,
-        grace_period: Duration,
-    ) -> TransferError {
+    async fn resume_after_failed_transfer(&self, to: TransferTo, before: BeforeTransfer) -> TransferError {
         let (requester, ttl) = (&self.context.requester, self.ttl());
         let sent = requester.clock().now();
         match Call::renew_one(self.grant.id).send(&**requester, ttl / 3).await.result {
@@ -228,12 +232,12 @@ impl Lease {
                 };
                 if let Some(lease) = Self::new(
                     self.context.clone(),
-                    node,
+                    before.node,
                     self.grant.clone(),
                     state,
                     self.policy,
-                    grace_period,
-                    true,
+                    before.grace_period,
+                    Origin::FailedTransfer { keeps_if_revoked: before.keeps_if_revoked },
                 ) {
                     return TransferError::NoSuchWaiter { name, to, lease: Box::new(lease) };
                 }

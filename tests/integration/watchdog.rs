@@ -11,7 +11,10 @@ use std::{
 };
 
 use futures_util::future::join_all;
-use leasehold::{Access, Client, RaftLease, StoreLease, WriteLease, test_cluster::TestCluster};
+use leasehold::{
+    Access, Client, LeaseGuard, RaftLease, StoreLease, WriteLease, WriteLeaseProvider,
+    test_cluster::TestCluster,
+};
 use rustix::process::{Pid, Signal, getpid, kill_process};
 
 use crate::cluster::fixture::start_test_cluster;
@@ -51,7 +54,10 @@ impl Holder {
         for signal in [Signal::TERM, Signal::CONT] {
             kill_process(Pid::from_child(&self.0), signal).unwrap();
         }
+        self.wait()
+    }
 
+    fn wait(&mut self) -> (Option<i32>, String) {
         let mut log = String::new();
         self.0.stderr.take().unwrap().read_to_string(&mut log).unwrap();
         (self.0.wait().unwrap().signal(), log)
@@ -65,9 +71,31 @@ impl Drop for Holder {
     }
 }
 
+/// A provider whose heartbeat blocks the program's runtime.
+struct Blocking;
+
+#[async_trait::async_trait]
+impl WriteLeaseProvider for Blocking {
+    async fn acquire(&self) -> leasehold::Result<LeaseGuard> {
+        let expires_at = (std::time::SystemTime::now() + 2 * TTL).into();
+        Ok(LeaseGuard { lease_id: "blocking".to_owned(), expires_at })
+    }
+
+    async fn heartbeat(&self, _: &LeaseGuard) -> leasehold::Result<()> {
+        thread::sleep(LONG);
+        Ok(())
+    }
+
+    async fn release(&self, _: LeaseGuard) -> leasehold::Result<()> {
+        Ok(())
+    }
+}
+
 fn access(story: &str, client: &Client, folder: &Path) -> Access {
     Access::read_write(if story.ends_with("file") {
         WriteLease::Store(StoreLease::file(folder.join(story)).unwrap().ttl(TTL))
+    } else if story.ends_with("blocking") {
+        WriteLease::Custom(Box::new(Blocking))
     } else {
         WriteLease::Raft(RaftLease::new(client, story).unwrap().ttl(TTL))
     })
@@ -166,6 +194,17 @@ async fn holder_lives_if_it_renews_or_gives_up_in_time() {
         let (signal, log) = holder.terminate();
         assert_eq!(signal, Some(Signal::TERM.as_raw()), "{log}");
     }
+    cluster.shutdown().await;
+}
+
+#[tokio::test]
+async fn provider_that_blocks_the_runtime_does_not_hold_the_warning_back() {
+    let cluster = start_test_cluster(1).await;
+    let mut holder = Holder::start("guard-blocking", &cluster, Path::new(".")).await;
+
+    let (signal, log) = tokio::task::spawn_blocking(move || holder.wait()).await.unwrap();
+    assert_eq!(signal, Some(Signal::KILL.as_raw()), "{log}");
+    assert!(log.contains("its watchdog kills this process"), "{log}");
     cluster.shutdown().await;
 }
 

@@ -240,7 +240,11 @@ impl Lease {
         }
     }
 
-    fn leave_to_expire(&self, py: Python<'_>) -> PyResult<()> {
+    /// Ends a lease whose block will never end. That block closes no database either, so a watchdog stays armed.
+    pub(crate) fn abandon(&self, py: Python<'_>) -> PyResult<()> {
+        if !self.has_watchdog {
+            return self.release(py, FAILED).map(drop);
+        }
         self.shared(py)?.lease().leave_to_expire();
         Ok(())
     }

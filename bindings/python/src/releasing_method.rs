@@ -23,7 +23,7 @@ pub(crate) struct ReleasingMethod {
 
 #[pymethods]
 impl ReleasingMethod {
-    /// For `__enter__`: releases the lease if the method raises an exception.
+    /// For `__enter__`: abandons the lease if the method raises an exception.
     #[staticmethod]
     fn enter(method: Py<PyAny>) -> Self {
         Self { method, is_exit: false }
@@ -57,7 +57,9 @@ impl ReleasingMethod {
         let (py, object) = (args.py(), args.get_item(0)?);
         let method = self.method.bind(py);
         if !self.is_exit {
-            return method.call(args, keywords.as_ref()).inspect_err(|_| drop(release(&object, FAILED)));
+            return method
+                .call(args, keywords.as_ref())
+                .inspect_err(|_| drop(lease_of(&object).map(|lease| lease.get().abandon(py))));
         }
         let has_failed = args.iter().rev().nth(2).is_some_and(|kind| !kind.is_none());
         let release = release(&object, if has_failed { FAILED } else { 0 });
@@ -73,8 +75,11 @@ impl ReleasingMethod {
     }
 }
 
+fn lease_of<'py>(object: &Bound<'py, PyAny>) -> Option<Bound<'py, Lease>> {
+    object.getattr("_native").ok()?.cast_into().ok()
+}
+
 /// `None` if the object has no lease, or has inherited it through a fork.
 fn release(object: &Bound<'_, PyAny>, exit_code: i32) -> Option<Call> {
-    let lease = object.getattr("_native").ok()?.cast_into::<Lease>().ok()?;
-    lease.get().release(object.py(), exit_code).ok()
+    lease_of(object)?.get().release(object.py(), exit_code).ok()
 }

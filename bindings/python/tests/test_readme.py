@@ -82,6 +82,7 @@ def test_example_for_asyncio_works(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     names["store"].append.assert_awaited_once_with("order", token=names["lease"].token)
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has the watchdog")
 def test_example_of_the_watchdog_commits(run: Callable[..., Program], tmp_path: Path) -> None:
     program = run(f"""
 import sqlite3

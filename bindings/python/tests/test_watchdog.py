@@ -89,12 +89,12 @@ task = loop.create_task(work())
 loop.run_forever()
 loop.close()
 """
-FAILED_TRANSFER = """
+AFTER_REVOCATION = """
 lease = client.lock(name, **options).acquire()
 client.revoke(name, "maintenance")
 lease.lost.wait()
 with contextlib.suppress(leasehold.LeaseLost):
-    lease.transfer()
+    {}
 """
 NOT_GIVING_UP = {
     "revocation": "lease = client.lock_all([name], **options).acquire(); client.revoke(name, 'maintenance')",
@@ -104,7 +104,9 @@ NOT_GIVING_UP = {
     "exit hooks": "client.lock(name, **options).acquire(); import atexit; atexit._run_exitfuncs()",
     "exit of a child": "client.lock(name, renew=False, **options).acquire(); os.fork() or sys.exit()",
     "stranded task": STRANDED_TASK,
-    "failed transfer": FAILED_TRANSFER,
+    "failed transfer": AFTER_REVOCATION.format("lease.transfer()"),
+    "failed entry": AFTER_REVOCATION.format("with lease: pass"),
+    "failed async entry": AFTER_REVOCATION.format("asyncio.run(lease.__aenter__())"),
 }
 
 

@@ -112,10 +112,24 @@ pub(super) struct HeartbeatTask {
 
 impl HeartbeatTask {
     pub(super) fn spawn(self, runtime: TaskRuntime, done: watch::Sender<bool>) {
+        if runtime.host.is_none() && self.guard.lease_state().has_watchdog() {
+            self.spawn_warning();
+        }
+
         // The runtime may never start the task.
         self.guard.set_depends_on_runtime(runtime.host.is_none());
         let spawned = self.guard.lease_state().clock().now();
         runtime.spawner.spawn(self.run(runtime.host, spawned, done));
+    }
+
+    /// The warning must come before the kill, also if the provider blocks the program's runtime.
+    fn spawn_warning(&self) {
+        let guard = self.guard.clone();
+        let spawner = runtime::enter_lasting(HostSettings::default(), |_| Spawner::current());
+        spawner.spawn(async move {
+            guard.lease_state().lost().await;
+            guard.lease_state().warn_of_watchdog();
+        });
     }
 
     /// Runs until the lease is lost or released. Then it sets `done`.

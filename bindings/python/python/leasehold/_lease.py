@@ -179,7 +179,7 @@ class Lease:
 
     @_native.ReleasingMethod.enter
     def __enter__(self) -> Self:
-        """Raises `LeaseLost` if the lease has ended."""
+        """Raises `LeaseLost` if the lease has ended. A watchdog then stays armed until `release`."""
         self._check_at_entry()
         return self
 
@@ -201,7 +201,8 @@ class Lease:
             self._check_at_entry()
             self._guards.append(TaskGuard(self._native))
         except BaseException:
-            self._begin_release(1)
+            self._native.abandon()
+            _held_leases.forget(self)
             raise
         return self
 

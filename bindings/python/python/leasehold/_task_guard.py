@@ -29,14 +29,8 @@ class TaskGuard:
 
     def _release_if_stranded(self) -> None:
         """A task of a closed event loop never leaves its block."""
-        if self._task.done():
-            return
-
-        # Nor does it close its database, so the watchdog stays armed.
-        if self._lease.has_watchdog:
-            self._lease.leave_to_expire()
-        else:
-            self._lease.release(1)
+        if not self._task.done():
+            self._lease.abandon()
 
     def is_in_its_task(self) -> bool:
         """Whether the task that has entered the block runs this code. Another one can finish a generator."""

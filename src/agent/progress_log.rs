@@ -146,7 +146,7 @@ impl ProgressLog {
         Self(Mutex::new(Progress {
             last: now,
             logged: None,
-            wait: Diagnostic::of("there is no leader"),
+            wait: Diagnostic::of("looking for the leader, or catching up with it"),
             suspicion: None,
             since: now,
             voters: Vec::new(),

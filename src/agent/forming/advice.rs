@@ -201,7 +201,7 @@ fn advise(reason: &WaitFor) -> Advice {
         }
         WaitFor::MissingEntries(count) => Advice::new(
             text!["catching up with the leader"].detail(text!["it is {count} log entries ahead"]),
-            "if that number doesn't fall, check this agent's link and disk",
+            "a snapshot lowers that number only at its end; if this takes too long, check this agent's link and disk",
         )
         .with_leader(),
         WaitFor::Readmission { refusal } => {

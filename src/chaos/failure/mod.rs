@@ -222,7 +222,10 @@ impl fmt::Display for Failure {
             writeln!(f, "  and {} more", shown.violations.len() - VIOLATIONS_SHOWN)?;
         }
         if !self.details.is_void {
-            shown.write_moment(f)?;
+            // A moment from runs that differ is no certain one, as its mark says.
+            if self.is_repeatable != Some(false) || shown.details.located_until.is_none() {
+                shown.write_moment(f)?;
+            }
             self.write_faults(f)?;
             context::write_holders(f, &shown.history, shown.moment())?;
             context::write_events(f, shown, self.mark())?;

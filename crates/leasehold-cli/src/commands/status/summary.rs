@@ -67,7 +67,7 @@ pub(super) fn find_problems(survey: &Survey) -> Vec<String> {
     });
     let second = health.second_cluster.map(|cluster| {
         format!(
-            "a second cluster ({cluster}) shares an address with this one; if the founders have formed it after a loss of their data, stop the agents of the older cluster"
+            "a second cluster ({cluster}) shares an address with this one; if the founders have formed it after a loss of their data, stop the agents of the older cluster; if an agent has run alone and is meant to join, start it with an empty data directory"
         )
     });
     let power_cut = describe_votes_in_memory(survey);

@@ -17,7 +17,7 @@ use crate::{
     config::{AddressKind, Quotas, Timing},
     error::StartError,
     raft::{ApplyListener, Compaction},
-    runtime::{self, watch},
+    runtime::{self, paths::GivenPath, watch},
     storage::{
         DataDir, DiskJournal, IdentityStore, Journal, NoJournal, RecoveredState, StorageError, StoredIdentity,
     },
@@ -77,7 +77,7 @@ pub(crate) struct Backends {
     /// Called for each applied entry, before all other listeners. For simulations and tests.
     pub(crate) listener: Option<Arc<dyn ApplyListener>>,
     /// `None` keeps everything in memory.
-    pub(crate) data_dir: Option<PathBuf>,
+    pub(crate) data_dir: Option<GivenPath>,
     /// Without this and `streams`, the agent uses TCP.
     pub(crate) network: Option<InProcessNetwork>,
     pub(crate) streams: Option<StreamNetwork>,
@@ -111,6 +111,10 @@ pub(crate) struct MemberStorage {
 }
 
 impl Backends {
+    pub(crate) fn data_dir(&self) -> Option<PathBuf> {
+        self.data_dir.as_ref().map(|path| path.resolve().to_owned())
+    }
+
     /// The same settings for one agent. Those of a cloned builder share nothing.
     pub(crate) fn for_one_agent(self) -> Self {
         Self { routes: Arc::new(Routes::new(self.address_kind())), lookups: Arc::default(), ..self }
@@ -147,12 +151,12 @@ impl Backends {
     /// The file of the [`HistoryLog`](super::events::history::HistoryLog), if it has one. `None` in a simulation, which has no
     /// such log.
     pub(crate) fn history_file(&self) -> Option<Option<PathBuf>> {
-        self.backend.is_none().then(|| self.data_dir.as_ref().map(|dir| dir.join("history")))
+        self.backend.is_none().then(|| self.data_dir().map(|dir| dir.join("history")))
     }
 
     /// The name of the storage, for error texts.
     pub(crate) fn storage_name(&self) -> String {
-        self.data_dir.as_ref().map_or_else(|| "memory".to_owned(), |dir| dir.display().to_string())
+        self.data_dir().map_or_else(|| "memory".to_owned(), |dir| dir.display().to_string())
     }
 
     pub(crate) fn unreadable_log(&self, error: &std::io::Error) -> StartError {
@@ -237,7 +241,7 @@ impl Backends {
             storage.identity_store = storage.identity_store.filter(|_| backend.is_durable());
             return Ok(storage);
         }
-        let Some(path) = self.data_dir.clone() else { return Ok(MemberStorage::in_memory(new_node_id)) };
+        let Some(path) = self.data_dir() else { return Ok(MemberStorage::in_memory(new_node_id)) };
         let (name, wrap) = (name.clone(), self.wrap_journal.clone());
         let opened = runtime::spawn_blocking(move || {
             MemberStorage::on_disk(&path, &name, new_node_id, renews_unused, wrap)
@@ -252,7 +256,7 @@ impl Backends {
             backend.begin_new_member();
             return Ok(());
         }
-        let Some(path) = self.data_dir.clone() else { return Ok(()) };
+        let Some(path) = self.data_dir() else { return Ok(()) };
         let (name, node) = (name.clone(), NodeId::from_bits(runtime::random_u64()));
         let begun =
             runtime::spawn_blocking(move || DataDir::open_existing(&path)?.begin_new_member(node, &name));

@@ -16,7 +16,7 @@ use crate::{
     runtime::{
         self, BoxFuture, HostSettings,
         clock::{Clock, SystemClock},
-        paths::absolute_path,
+        paths::GivenPath,
     },
     transport::{BindError, InProcessNetwork, StreamNetwork},
     types::{AgentName, Permissions, Role},
@@ -401,7 +401,7 @@ impl AgentBuilder {
     /// Hazard: without data directories, no two agents with the same name may run at the same time. The agents would take
     /// the newer one for a restart of the older one.
     pub fn data_dir(mut self, path: impl Into<PathBuf>) -> Self {
-        self.backends.data_dir = Some(absolute_path(path.into()));
+        self.backends.data_dir = Some(GivenPath::new(path.into()));
         self
     }
 
@@ -544,6 +544,11 @@ impl AgentBuilder {
 
     fn start_boxed(mut self) -> BoxFuture<'static, Result<Agent, StartError>> {
         self.split_lists();
+        // The rest of the start runs beside the program, which may change its directory.
+        if let Some(path) = &self.backends.data_dir {
+            path.resolve();
+        }
+
         Box::pin(runtime::run_start(self.host, async move {
             // Other replicas on this machine may have taken the first ports.
             let candidates = self.listen_candidates();

@@ -397,7 +397,7 @@ impl Agent {
     /// The use of the agent's disk. `None` in memory, and if it can't be measured.
     #[cfg(feature = "http")]
     pub(crate) async fn disk_usage(&self) -> Option<DiskUsage> {
-        let dir = self.shared.current.settings().backends.data_dir.clone()?;
+        let dir = self.shared.current.settings().backends.data_dir()?;
         runtime::spawn_blocking(move || DiskUsage::of(&dir)).await.ok()?.ok()
     }
 

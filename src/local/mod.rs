@@ -108,7 +108,7 @@ pub use self::{
 };
 use crate::{
     client::Client,
-    runtime::{self, BoxFuture, HostSettings, paths::absolute_path},
+    runtime::{self, BoxFuture, HostSettings, paths::GivenPath},
 };
 
 /// The variable that replaces the user's directory.
@@ -139,8 +139,8 @@ pub const HOST_AGENT_COMMAND: &str = "host-agent";
 #[derive(Debug, Clone)]
 #[must_use = "call connect() to connect"]
 pub struct Local {
-    directory: Option<PathBuf>,
-    program: Option<PathBuf>,
+    directory: Option<GivenPath>,
+    program: Option<GivenPath>,
     unreachable_wait: Duration,
     host: HostSettings,
 }
@@ -156,7 +156,7 @@ impl Local {
     pub fn new() -> Self {
         let directory = std::env::var_os(DIRECTORY_VARIABLE).filter(|value| !value.is_empty());
         Self {
-            directory: directory.map(|path| absolute_path(path.into())),
+            directory: directory.map(|path| GivenPath::new(path.into())),
             program: None,
             unreachable_wait: UNREACHABLE_WAIT,
             host: HostSettings::default(),
@@ -169,14 +169,14 @@ impl Local {
     /// Without it, the agent runs in this process until the client is closed, and then the next client that needs it takes over.
     /// While this process is suspended, the others can't renew their leases.
     pub fn program(mut self, path: impl Into<PathBuf>) -> Self {
-        self.program = Some(program_path(path.into()));
+        self.program = Some(GivenPath::of_program(path.into()));
         self
     }
 
     /// Another directory, for tests. It is created if it is missing, and only this user may enter it from then on. Programs with
     /// different directories don't exclude each other.
     pub fn directory(mut self, path: impl Into<PathBuf>) -> Self {
-        self.directory = Some(absolute_path(path.into()));
+        self.directory = Some(GivenPath::new(path.into()));
         self
     }
 
@@ -212,12 +212,6 @@ impl Local {
     fn connect_boxed(self, name: String) -> BoxFuture<'static, Result<Client, LocalError>> {
         Box::pin(runtime::run_start(self.host, system::connect(self, name)))
     }
-}
-
-/// A path that finds the program also from another directory.
-fn program_path(program: PathBuf) -> PathBuf {
-    let is_in_path = program.components().count() == 1;
-    if is_in_path { program } else { absolute_path(program) }
 }
 
 /// Runs the agent of this directory until it is idle. Returns at once if another process runs it. Only for the `leasehold`

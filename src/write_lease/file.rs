@@ -14,7 +14,7 @@ use std::{
     ffi::OsStr,
     fs,
     io::{self, Write as _},
-    path::{Path, PathBuf},
+    path::Path,
     sync::Arc,
 };
 
@@ -32,7 +32,7 @@ use crate::{
         self,
         clock::{Clock as _, SystemClock},
         locked_file::{LockedFile, open_lock_file, share_with_writers_of},
-        paths::absolute_path,
+        paths::GivenPath,
     },
     storage::{replace_file, try_lock},
     types::Token,
@@ -60,10 +60,8 @@ impl StoreLease {
             let detail = "the path must end in a file name and be valid UTF-8".to_owned();
             return Err(StoreError::Configuration { lease: format!("{path:?}"), detail }.into());
         };
-        let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let paths = Paths {
-            lock: absolute_path(path.to_owned()),
-            dir: absolute_path(dir.to_owned()),
+            lock: GivenPath::new(path.to_owned()),
             token_name: format!("{file_name}.token"),
             temporary_name: format!("{file_name}.token.new"),
         };
@@ -77,38 +75,41 @@ struct FileStore {
 }
 
 struct Paths {
-    lock: PathBuf,
-    dir: PathBuf,
+    lock: GivenPath,
     token_name: String,
     /// The name of the token file while it is written.
     temporary_name: String,
 }
 
 impl Paths {
+    fn dir(&self) -> &Path {
+        self.lock.resolve().parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
+    }
+
     /// Locks the file and takes the next token. `None` if the file is locked.
     fn try_acquire(&self) -> io::Result<Option<(LockedFile, Token)>> {
-        let file = open_lock_file(&self.lock, &self.dir)?;
+        let file = open_lock_file(self.lock.resolve(), self.dir())?;
         if !try_lock(&file)? {
             return Ok(None);
         }
-        let Some(file) = LockedFile::if_in_place(file, &self.lock)? else {
+        let Some(file) = LockedFile::if_in_place(file, self.lock.resolve())? else {
             // Somebody has deleted the file since it was opened. The caller tries again later.
             return Ok(None);
         };
 
         // A process of another user may have died and left this file, which this user can't overwrite.
-        drop(fs::remove_file(self.dir.join(&self.temporary_name)));
+        drop(fs::remove_file(self.dir().join(&self.temporary_name)));
         let token = next_token(self.last_token()?);
         let text = format!("{token}\n");
-        replace_file(&self.dir, &self.temporary_name, &self.token_name, |file| {
-            share_with_writers_of(&self.dir, file);
+        replace_file(self.dir(), &self.temporary_name, &self.token_name, |file| {
+            share_with_writers_of(self.dir(), file);
             file.write_all(text.as_bytes())
         })?;
         Ok(Some((file, token)))
     }
 
     fn last_token(&self) -> io::Result<Option<Token>> {
-        let path = self.dir.join(&self.token_name);
+        let path = self.dir().join(&self.token_name);
         let text = match small_file::read(&path, TOKEN_FILE_BYTES_MAX) {
             Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -135,7 +136,7 @@ impl Paths {
             IsADirectory | NotADirectory | NotFound | PermissionDenied | ReadOnlyFilesystem => {
                 refusal(format!(
                     "{error}; the lease must be a file in a directory that exists and is writable: {:?}",
-                    self.dir
+                    self.dir()
                 ))
             }
             _ => error.into(),
@@ -166,7 +167,7 @@ impl Store for FileStore {
         let deadline = SystemClock.now() + request.ttl;
         let Some(file) = self.held.find(request.id) else { return Ok(false) };
         let paths = self.paths.clone();
-        let is_in_place = runtime::spawn_blocking(move || file.is_in_place(&paths.lock)).await??;
+        let is_in_place = runtime::spawn_blocking(move || file.is_in_place(paths.lock.resolve())).await??;
         Ok(is_in_place && self.held.renew(request.id, deadline))
     }
 

@@ -195,3 +195,26 @@ async fn relative_paths_keep_their_meaning_in_another_working_directory() {
     assert!(first.path().join("data/identity").exists());
     assert_eq!(fs::read_dir(&second).unwrap().count(), 0);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn files_that_exist_only_in_the_later_working_directory_are_used() {
+    let Some(_) = run_with(&[&[]]) else { return };
+    let first = tempfile::tempdir().unwrap();
+    let second = tempfile::tempdir().unwrap();
+    let address = free_addresses(1).remove(0);
+
+    std::env::set_current_dir(&first).unwrap();
+    let file_lease = StoreLease::file("lease").unwrap();
+    let builder = AgentBuilder::default().listen(&address).founders([&address]).data_dir("data");
+
+    std::env::set_current_dir(&second).unwrap();
+    let holder = StoreLease::file("lease").unwrap().ttl(Duration::from_secs(3_600));
+    let _guard = holder.acquire().await.unwrap();
+    assert!(file_lease.acquire().await.is_err());
+
+    fs::create_dir("data").unwrap();
+    let timing = Timing { memory_ttl_max: Duration::ZERO, ..Timing::default() };
+    builder.timing(timing).start().await.unwrap().shutdown().await;
+    assert!(second.path().join("data/identity").exists());
+    assert_eq!(fs::read_dir(&first).unwrap().count(), 0);
+}

@@ -88,7 +88,7 @@ impl AgentBuilder {
 
     /// The default name. Also sets the spare one.
     pub(super) async fn choose_lan_name(&mut self) -> Result<String, StartError> {
-        let Some(path) = self.backends.data_dir.clone() else {
+        let Some(path) = self.backends.data_dir() else {
             return Ok(name_with_suffix(
                 &config::host_name(),
                 place_of(self.listen.as_deref().unwrap_or_default()),

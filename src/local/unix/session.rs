@@ -60,6 +60,9 @@ pub(in crate::local) async fn connect(
     Local { directory, program, unreachable_wait, host }: Local,
     name: String,
 ) -> Result<Client, LocalError> {
+    let directory = directory.map(|path| path.resolve().to_owned());
+    let program = program.map(|path| path.resolve().to_owned());
+
     AgentName::new(&name)
         .map_err(|error| ConnectError::Config(ConfigError { faults: vec![error.into()] }))?;
     let directory = Directory::prepare(directory).await?;

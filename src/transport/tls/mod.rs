@@ -58,7 +58,7 @@ use self::{
 };
 use crate::{
     config::{TlsError, TlsFault},
-    runtime::{clock, paths::absolute_path},
+    runtime::{clock, paths::GivenPath},
     types::{
         AgentName, Role,
         limits::{TLS_EXPIRY_WARNING, TLS_RELOAD_PAUSE},
@@ -123,9 +123,9 @@ impl Tls {
         key: impl Into<PathBuf>,
     ) -> Self {
         let files = PemSource::Files {
-            ca: absolute_path(ca.into()),
-            certificate: absolute_path(certificate.into()),
-            key: absolute_path(key.into()),
+            ca: GivenPath::new(ca.into()),
+            certificate: GivenPath::new(certificate.into()),
+            key: GivenPath::new(key.into()),
         };
         Self::new(Source::Pem(files))
     }

@@ -3,17 +3,18 @@
 use std::{
     fs::{self, File},
     io::Read as _,
-    path::{Path, PathBuf},
+    path::Path,
 };
 
 use super::{certificate::sha256, text_form::TextForm};
 use crate::{
     config::{TlsError, TlsFault},
+    runtime::paths::GivenPath,
     types::limits::TLS_FILE_BYTES_MAX,
 };
 
 pub(super) enum PemSource {
-    Files { ca: PathBuf, certificate: PathBuf, key: PathBuf },
+    Files { ca: GivenPath, certificate: GivenPath, key: GivenPath },
     Texts(PemTexts),
 }
 
@@ -29,7 +30,7 @@ impl PemSource {
     pub(super) fn names(&self) -> [String; 3] {
         match self {
             Self::Files { ca, certificate, key } => {
-                [ca, certificate, key].map(|path| path.display().to_string())
+                [ca, certificate, key].map(|path| path.resolve().display().to_string())
             }
             Self::Texts(_) => ["ca", "cert", "key"].map(|what| format!("({what}, given as text)")),
         }
@@ -38,7 +39,7 @@ impl PemSource {
     pub(super) fn read(&self) -> Result<PemTexts, TlsError> {
         let (ca, certificate, key) = match self {
             Self::Texts(texts) => return Ok(texts.clone()),
-            Self::Files { ca, certificate, key } => (ca, certificate, key),
+            Self::Files { ca, certificate, key } => (ca.resolve(), certificate.resolve(), key.resolve()),
         };
         let mut faults = Vec::new();
         let mut read = |what, path: &Path| {

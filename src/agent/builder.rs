@@ -336,7 +336,7 @@ impl AgentBuilder {
 
     /// The number below which the voters don't shrink when agents with data directories stop or die, from 1 to
     /// [`voters_max`](Self::voters_max). With 5 on exactly five machines, any three of them can restart the cluster. The price is that
-    /// the last two grant nothing.
+    /// the last two grant nothing. Nor do the voters shrink below it for the sake of [zones](Self::zone).
     ///
     /// Without it, stops leave [`expect`](Self::expect) voters, or three, and dead voters are removed whenever the others then
     /// tolerate more failures. At a stop, the setting of the stopping agent applies, and otherwise the leader's.

@@ -1,12 +1,13 @@
 //! Paths that are used after the call that took them. The program may change its working directory meanwhile.
 
 use std::{
+    fmt,
     path::{Path, PathBuf},
     sync::OnceLock,
 };
 
 /// A path that one call takes, and a later one uses first.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub(crate) struct GivenPath {
     written: PathBuf,
     when_given: PathBuf,
@@ -43,6 +44,13 @@ impl GivenPath {
             );
             present
         })
+    }
+}
+
+/// Decides nothing, so that a line in the log doesn't change the path.
+impl fmt::Debug for GivenPath {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.chosen.get().unwrap_or(&self.written).fmt(f)
     }
 }
 

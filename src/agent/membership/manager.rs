@@ -307,10 +307,12 @@ impl MembershipManager {
         if matches!(reason, ChangeReason::RestoreDiskMajority | ChangeReason::SpreadOverZones) {
             // Shrinking relies on the steadiness of all members, so each zone must prove it for longer next time (rule L11).
             let shrinks = demote.len() > promote.len();
-            let has_proven = |node: &NodeId| promote.contains(node) || shrinks && *node != self.node;
+            let proven = view.members.iter().filter(|(node, member)| {
+                promote.contains(node) || shrinks && member.may_vote && **node != self.node
+            });
 
             let mut outages = lock(&self.outages);
-            for (node, member) in view.members.iter().filter(|(node, _)| has_proven(node)) {
+            for (node, member) in proven {
                 lock(&self.taken_votes).add(&member.zone, outages.entry(*node).or_default(), view.now);
             }
         }

@@ -383,8 +383,13 @@ fn is_unreadable(error: &TlsError) -> bool {
 /// Prints file names only, and never the private key.
 impl fmt::Debug for Tls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [ca, certificate, key] = match &self.shared.source {
-            Source::Pem(source) => source.names(),
+        let names;
+        let [ca, certificate, key]: [&dyn fmt::Debug; 3] = match &self.shared.source {
+            Source::Pem(PemSource::Files { ca, certificate, key }) => [ca, certificate, key],
+            Source::Pem(source) => {
+                names = source.names();
+                [&names[0], &names[1], &names[2]]
+            }
             Source::Ticket(source) => return source.ticket().fmt(f),
             Source::Secret(source) => {
                 return f.debug_tuple("Tls").field(&source.secret).field(&source.certificates).finish();

@@ -303,7 +303,7 @@ pub(crate) struct AgentArgs {
     /// The leader's setting applies [default: 5]
     #[arg(long, value_parser = parse_count, value_name = "N", help_heading = MEMBERSHIP)]
     pub(crate) voters_max: Option<usize>,
-    /// Keep N voters when agents stop or die
+    /// Keep N voters when agents stop or die, or zones are uneven
     ///
     /// With data directories, any majority of them can then restart the cluster. Fewer than that majority grant nothing. Give every
     /// agent the same odd number, up to --voters-max. It doesn't hold back `leave`, `remove`, --leave-on-stop, or the shutdown of an

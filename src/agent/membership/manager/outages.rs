@@ -43,7 +43,10 @@ impl TakenVotes {
     pub(super) fn add(&mut self, zone: &str, learner: &Outages, now: Moment) {
         let since = learner.reachable_since.unwrap_or(now);
         let rounds = self.rounds_before(zone, since).saturating_add(1);
-        self.0.insert(zone.to_owned(), ZoneRecord { rounds, last_round: now, last_return: now });
+
+        // A steady member must not hide the return of its neighbour.
+        let last_round = self.0.get(zone).filter(|it| it.rounds == rounds).map_or(now, |it| it.last_round);
+        self.0.insert(zone.to_owned(), ZoneRecord { rounds, last_round, last_return: now });
     }
 
     pub(super) fn note_member(&mut self, zone: &str, member: &Outages) {
@@ -115,6 +118,18 @@ impl Outages {
 mod tests {
     use super::*;
     use crate::agent::tests::planner::POLICY;
+
+    #[test]
+    fn return_counts_also_after_a_steady_neighbour() {
+        let at = |seconds| Moment::ZERO + Duration::from_secs(seconds);
+        let since = |seconds| Outages { reachable_since: Some(at(seconds)), ..Outages::default() };
+
+        let mut taken = TakenVotes::default();
+        taken.add("a", &since(0), at(30));
+        taken.add("a", &since(0), at(100));
+        taken.add("a", &since(40), at(100));
+        assert_eq!(taken.wait_of(&POLICY, "a", &since(110)), 4 * POLICY.dead_after);
+    }
 
     #[test]
     fn each_return_that_takes_a_vote_doubles_the_wait_of_its_zone_until_that_is_steady() {

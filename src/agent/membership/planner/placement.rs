@@ -196,11 +196,11 @@ impl ClusterView<'_> {
                 return None;
             }
 
-            let demote = &voters - &spread;
-            if demote.iter().any(|voter| self.is_living_founder(voter)) {
+            // So would a founder in memory that needs a vote.
+            if self.members.keys().any(|node| self.is_living_founder(node) && !spread.contains(node)) {
                 return None;
             }
-            self.change_voters(&spread - &voters, demote, ChangeReason::SpreadOverZones)
+            self.change_voters(&spread - &voters, &voters - &spread, ChangeReason::SpreadOverZones)
         })
     }
 

@@ -7,7 +7,12 @@
 //! which the holder's code runs, with all its polls. Steps are counted from the program's last check. A program under a guard makes no
 //! checks, so its count begins at the grant, at each guard, and after each idle time.
 
-use std::{collections::BTreeMap, panic::Location, path::Path, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    panic::Location,
+    path::Path,
+    time::Duration,
+};
 
 use tokio::sync::oneshot;
 
@@ -30,7 +35,6 @@ struct Step {
 
 /// The last time that a holder has made a step.
 struct Visit {
-    lease: LeaseKey,
     wait: Duration,
     /// Whether one holder has made the step twice. A fault would wait in vain for a step before the loop.
     is_in_loop: bool,
@@ -42,6 +46,8 @@ struct Holder {
     ttl: Duration,
     step: Step,
     stepped_at: Duration,
+    /// Kept for each holder, because the steps of several holders alternate, as with shards.
+    made_steps: BTreeSet<Step>,
     /// Whether the wait after the step is still to be measured.
     is_waiting: bool,
     /// The last check that the library has made for the program.
@@ -250,6 +256,7 @@ impl Holder {
             ttl: check.ttl,
             step: Step::default(),
             stepped_at: check.at,
+            made_steps: BTreeSet::new(),
             is_waiting: false,
             library_check: None,
             is_rechecking: false,
@@ -268,9 +275,9 @@ impl Holder {
         }
         self.is_waiting = false;
 
-        let is_in_loop =
-            visits.get(&self.step).is_some_and(|last| last.is_in_loop || last.lease == self.lease);
-        visits.insert(self.step, Visit { lease: self.lease, wait: now - self.stepped_at, is_in_loop });
+        let is_repeated = !self.made_steps.insert(self.step);
+        let is_in_loop = is_repeated || visits.get(&self.step).is_some_and(|last| last.is_in_loop);
+        visits.insert(self.step, Visit { wait: now - self.stepped_at, is_in_loop });
     }
 
     fn count_poll(&mut self, now: Duration) {

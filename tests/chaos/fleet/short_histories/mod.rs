@@ -176,7 +176,7 @@ fn absent_disk_keeps_the_majority_while_the_agents_in_memory_restart() {
 #[test]
 fn agents_in_memory_wait_for_disks_that_dns_has_dropped() {
     let steps = [(Stop, AllOnDisks, SETTLED), (LeaveDns, AllOnDisks, BEYOND_BOOTSTRAP)];
-    check(&[Heal, PowerCut].map(|ending| History::new(0, Dns, ThreeOfEach, &steps, ending)));
+    check(&with_both_endings(History::new(0, Dns, ThreeOfEach, &steps, Heal)));
 }
 
 #[test]

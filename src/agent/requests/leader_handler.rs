@@ -8,6 +8,7 @@ use crate::{
         context::NodeContext, fleet::ttl_limit::TtlLimit, lessor::Lessor, lifecycle::Lifecycle,
         live_state::LiveState, membership::manager::MembershipManager,
     },
+    codec::OLDEST_FORMAT_VERSION,
     config::Timing,
     raft::{Consensus, ConsensusError, Replica},
     rpc::{Cause, Request, RequestError, Response, Slowdown, words::UNTIL_OLDER_LEASES_END},
@@ -164,9 +165,10 @@ impl LeaderHandler {
         allowed_ttl_ms: &mut Option<u64>,
     ) -> Result<(), RequestError> {
         let Command::Acquire(acquire) = command else { return Ok(()) };
-        if acquire.set.is_some() && self.lessor.cluster_version() < SETS_VERSION {
+        let needed = acquire.version_min();
+        if needed > OLDEST_FORMAT_VERSION && self.lessor.cluster_version() < needed {
             // A member could not read the entry. The sender has seen a later version, so this replica is behind.
-            return Err(RequestError::Unavailable(CommandError::NoSetsYet.to_string().into()));
+            return Err(RequestError::Unavailable(upgrade_needed(needed).into()));
         }
         if *allowed_ttl_ms == Some(acquire.ttl_ms) {
             return Ok(());
@@ -181,6 +183,17 @@ impl LeaderHandler {
         }
         *allowed_ttl_ms = Some(acquire.ttl_ms);
         Ok(())
+    }
+}
+
+/// The message for a request that needs a later format version than the cluster has.
+pub(super) fn upgrade_needed(needed: u8) -> String {
+    match needed {
+        SETS_VERSION => CommandError::NoSetsYet.to_string(),
+        _ => format!(
+            "this request needs format version {needed}, which the cluster uses only when all of its members \
+             know it; upgrade every agent, and check with `leasehold status`"
+        ),
     }
 }
 

@@ -3,7 +3,10 @@
 
 use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 
-use super::{leader_route::LeaderRoute, replica_handler::ReplicaHandler, replica_state::ReplicaState};
+use super::{
+    leader_handler::upgrade_needed, leader_route::LeaderRoute, replica_handler::ReplicaHandler,
+    replica_state::ReplicaState,
+};
 use crate::{
     agent::{
         context::NodeContext,
@@ -17,7 +20,7 @@ use crate::{
     raft::Replica,
     rpc::{Request, RequestError, StatusReport},
     runtime::{self, BoxFuture, Either, Tasks, clock::Clock},
-    state_machine::{CommandError, HolderInfo, SETS_VERSION},
+    state_machine::HolderInfo,
     types::{AgentName, LeaseId, LeaseScope, LeaseUse, Name, NodeId, Rights},
 };
 #[cfg(feature = "http")]
@@ -127,13 +130,7 @@ impl Router {
             return Ok(());
         }
 
-        Err(RequestError::Refused(match needed {
-            SETS_VERSION => CommandError::NoSetsYet.to_string(),
-            _ => format!(
-                "this request needs format version {needed}, which the cluster uses only when all of its members \
-                 know it; upgrade every agent, and check with `leasehold status`"
-            ),
-        }))
+        Err(RequestError::Refused(upgrade_needed(needed)))
     }
 
     /// Catches up with the leader before a request is sent, which has no effect if this fails.

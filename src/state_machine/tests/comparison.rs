@@ -17,7 +17,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::{queries::ExpiryTarget, reference_model::ReferenceModel, *};
-use crate::types::{NameSet, NodeId, SetMember};
+use crate::{
+    codec::FORMAT_VERSION,
+    types::{NameSet, NodeId, SetMember},
+};
 
 /// The lease id of an operation.
 #[derive(Debug, Clone, Copy)]
@@ -97,7 +100,7 @@ pub(super) enum Operation {
     },
     /// Replaces the table by what its snapshot restores to.
     Restore,
-    /// Applies an entry without a command, and starts a new term. From then on, runs have ticks, and there are sets.
+    /// Applies an entry without a command, and starts a new term. The cluster gets the next format version, if there is one.
     Skip,
 }
 
@@ -186,7 +189,8 @@ impl Comparison {
             },
             Operation::Acquire { name: n, agent: a, wait, lag, sent, mode, has_lock_delay, run } => {
                 let mode = mode_of(*mode);
-                let lease_id = LeaseId::from_bits((self.ids.len() as u128 + 1) << 100);
+                let is_retry = self.ids.len() % 3 == 2;
+                let lease_id = LeaseId::of_attempt((self.ids.len() as u128 + 1) << 100, is_retry);
                 self.ids.push(lease_id);
                 let command = Command::Acquire(Acquire {
                     name: name(*n),
@@ -332,7 +336,7 @@ impl Comparison {
     /// A command from arbitrary bytes. Its lease id counts as faulty, because it was not drawn at random.
     #[cfg(feature = "test-support")]
     fn decoded(&mut self, bytes: &[u8]) -> Option<Command> {
-        let bytes = [&[crate::codec::FORMAT_VERSION], bytes].concat();
+        let bytes = [&[FORMAT_VERSION], bytes].concat();
         let command: Command = crate::codec::decode(&bytes).ok()?;
         if let Command::Acquire(acquire) = &command {
             let id = acquire.lease_id;
@@ -378,9 +382,10 @@ impl Comparison {
                 self.table.skip(self.index);
                 self.replica.skip(self.index);
                 // The entry changes the membership: the last member was upgraded.
-                self.table.raise_version(runs::TICKS_VERSION);
-                self.replica.raise_version(runs::TICKS_VERSION);
-                self.model.has_ticks = true;
+                let version = (self.model.version + 1).clamp(runs::TICKS_VERSION, FORMAT_VERSION);
+                self.table.raise_version(version);
+                self.replica.raise_version(version);
+                self.model.version = version;
             }
             operation => {
                 if let Some(command) = self.command(operation) {
@@ -426,12 +431,14 @@ impl Comparison {
         let (table, model) = (&self.table, &self.model);
         assert_eq!(table.applied(), self.index);
         assert_eq!(table.last_token(), model.last_token.map(Token::new));
-        assert_eq!(table.horizon(), model.horizon());
+        assert_eq!(table.horizon(), model.horizon(LeaseId::of_attempt(0, false)));
+        let retry = LeaseId::of_attempt(0, true);
+        assert_eq!(table.tombstones.horizon_for(&retry), model.horizon(retry));
         let counts = table.counts();
         assert_eq!(counts.leases + counts.waiters, model.leases.len());
         assert_eq!(counts.lock_delays, model.lock_delays.len());
         assert_eq!((table.memory_used(), table.memory_budget()), (model.memory_used(), model.memory_budget));
-        assert_eq!(counts.ended_ids, model.ended.len() - model.forgotten());
+        assert_eq!(counts.ended_ids, model.ended.len());
         assert_eq!(table.expiry_targets().count(), model.leases.len() + model.lock_delays.len());
         let by_ttl: BTreeSet<_> = table.expiry_targets().map(|(id, target)| (target.ttl_ms, id)).collect();
         assert!(table.ids_by_ttl((0, LeaseId::from_bits(0))).eq(by_ttl));

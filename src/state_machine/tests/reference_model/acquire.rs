@@ -43,7 +43,7 @@ impl ReferenceModel {
             }
             return self.answer(a.lease_id);
         }
-        let tick = (self.has_ticks && a.period_ms > 0).then(|| wall.saturating_sub(a.late_ms).max(1));
+        let tick = (self.version >= 4 && a.period_ms > 0).then(|| wall.saturating_sub(a.late_ms).max(1));
         let new = ModelLease {
             name: a.set.as_ref().map_or(&a.name, NameSet::first).clone(),
             set: a.set.clone(),
@@ -73,8 +73,8 @@ impl ReferenceModel {
             (Some(state), _) => return Outcome::AlreadyEnded { state },
             (None, _) => {}
         }
-        if a.seen < self.horizon() {
-            return Outcome::TooOld { horizon: self.horizon() };
+        if a.seen < self.horizon(a.lease_id) {
+            return Outcome::TooOld { horizon: self.horizon(a.lease_id) };
         }
         let is_valid = a.seen < index && self.last_token.is_some();
         if is_valid && a.period_ms > 0 {
@@ -105,7 +105,7 @@ impl ReferenceModel {
             Some(Outcome::Refused(CommandError::SeenAhead { seen: a.seen, index }))
         } else if self.last_token.is_none() {
             Some(Outcome::Refused(CommandError::NotBootstrapped))
-        } else if a.set.is_some() && !self.has_ticks {
+        } else if a.set.is_some() && self.version < 4 {
             Some(Outcome::Refused(CommandError::NoSetsYet))
         } else if !can_run {
             Some(Outcome::AlreadyRan(Box::new(self.run_in_the_way(&a.name, a.period_ms).unwrap())))
@@ -125,7 +125,7 @@ impl ReferenceModel {
             None
         };
         if let Some(refusal) = refusal {
-            self.ended.push((index, a.lease_id, FinalState::Refused));
+            self.remember(index, a.lease_id, FinalState::Refused);
             return refusal;
         }
         self.leases.push(new.clone());

@@ -52,14 +52,21 @@ pub(super) struct ReferenceModel {
     pub(super) leases: Vec<ModelLease>,
     pub(super) lock_delays: Vec<(Name, LockDelay)>,
     runs: Vec<ModelRun>,
-    /// Whether the cluster has the format version with ticks and sets.
-    pub(super) has_ticks: bool,
-    /// Every lease id that has ever ended, with the index.
+    /// The format version of the cluster.
+    pub(super) version: u8,
+    /// The ended lease ids that are remembered, with the index.
     pub(super) ended: Vec<(u64, LeaseId, FinalState)>,
+    /// The other ended lease ids, with the index, and the format version in which they were forgotten.
+    forgotten: Vec<(u64, LeaseId, u8)>,
     /// In bytes.
     pub(super) memory_budget: u64,
     /// The index of the entry that set it.
     budget_set_at: u64,
+}
+
+/// From format version 5 on, the ended ids of retries have a list of their own.
+fn share_list(one: LeaseId, other: LeaseId, version: u8) -> bool {
+    version < 5 || one.is_retry() == other.is_retry()
 }
 
 impl ReferenceModel {
@@ -70,8 +77,9 @@ impl ReferenceModel {
             leases: vec![],
             lock_delays: vec![],
             runs: vec![],
-            has_ticks: false,
+            version: 1,
             ended: vec![],
+            forgotten: vec![],
             memory_budget: 268_435_456,
             budget_set_at: 0,
         }
@@ -127,17 +135,27 @@ impl ReferenceModel {
         self.waiters(name).iter().find(|w| w.owner.agent == *agent).map(|w| w.id)
     }
 
-    /// How many ended lease ids the table has forgotten.
-    pub(super) fn forgotten(&self) -> usize {
-        self.ended.len().saturating_sub(self.limits.ended_ids)
+    /// Remembers an ended lease id. If its list is too long then, the oldest id in it is forgotten.
+    fn remember(&mut self, index: u64, id: LeaseId, state: FinalState) {
+        self.ended.push((index, id, state));
+
+        let list: Vec<usize> =
+            (0..self.ended.len()).filter(|at| share_list(self.ended[*at].1, id, self.version)).collect();
+        if list.len() > self.limits.ended_ids {
+            let (ended_at, oldest, _) = self.ended.remove(list[0]);
+            self.forgotten.push((ended_at, oldest, self.version));
+        }
     }
 
-    pub(super) fn horizon(&self) -> u64 {
-        self.ended[..self.forgotten()].iter().map(|(index, ..)| *index).max().unwrap_or(0)
+    /// The last index at which this lease id can have ended, if it is forgotten.
+    pub(super) fn horizon(&self, id: LeaseId) -> u64 {
+        let of_its_list =
+            self.forgotten.iter().filter(|(_, other, version)| share_list(*other, id, *version));
+        of_its_list.map(|(index, ..)| *index).max().unwrap_or(0)
     }
 
     pub(super) fn final_state(&self, id: LeaseId) -> Option<FinalState> {
-        self.ended[self.forgotten()..].iter().find(|(_, ended, _)| *ended == id).map(|(.., state)| *state)
+        self.ended.iter().find(|(_, ended, _)| *ended == id).map(|(.., state)| *state)
     }
 
     pub(super) fn lock_delay_info(&self, name: &Name) -> Option<LockDelayInfo> {
@@ -180,7 +198,7 @@ impl ReferenceModel {
 
     fn remove_waiter(&mut self, index: u64, id: LeaseId, reason: FinalState, out: &mut Vec<Event>) {
         let waiter = self.take(id);
-        self.ended.push((index, id, reason));
+        self.remember(index, id, reason);
         out.push(Event::LeftQueue {
             name: waiter.name,
             lease_id: id,
@@ -217,7 +235,7 @@ impl ReferenceModel {
             EndReason::Revoked(_) => FinalState::Revoked,
         };
         let token = lease.token.unwrap();
-        self.ended.push((index, id, state));
+        self.remember(index, id, state);
         let exit_code = exit_code.filter(|_| run.is_some());
         out.push(Event::Ended {
             name: name.clone(),
@@ -448,7 +466,7 @@ impl ReferenceModel {
             None => match self.final_state(id) {
                 Some(state) => Outcome::AlreadyEnded { state },
                 None => {
-                    self.ended.push((index, id, FinalState::CancelledInAdvance));
+                    self.remember(index, id, FinalState::CancelledInAdvance);
                     Outcome::CancelledInAdvance
                 }
             },

@@ -20,8 +20,7 @@ pub(super) fn raise_limit() {
     }
 }
 
-/// The problem and its remedy, if more than three quarters of the files are open. From there on, agents refuse clients
-/// (`src/transport/open_files.rs`).
+/// The problem and its remedy, if so many files are open that agents refuse clients.
 #[cfg(unix)]
 pub(super) fn shortage() -> Option<Diagnostic> {
     use rustix::{
@@ -29,13 +28,15 @@ pub(super) fn shortage() -> Option<Diagnostic> {
         process::{Resource, getrlimit},
     };
 
+    use crate::transport::open_files::Room;
+
     let limit = getrlimit(Resource::Nofile).current?;
     let open = match std::fs::read_dir("/dev/fd") {
         Ok(files) => files.count() as u64,
         Err(error) if Errno::from_io_error(&error) == Some(Errno::MFILE) => limit,
         Err(_) => return None,
     };
-    (open > limit - limit / 4).then(|| {
+    (Room::at(open, limit) != Room::Plenty).then(|| {
         Diagnostic::of(format!("this process uses {open} of its {limit} open files"))
             .help("raise the limit (ulimit -n), or run fewer tests at a time")
     })

@@ -55,7 +55,8 @@ impl Room {
         system::next_descriptor().zip(limit()).map_or(Self::Plenty, |(number, limit)| Self::at(number, limit))
     }
 
-    fn at(descriptor: u64, limit: u64) -> Self {
+    /// For the file with this descriptor.
+    pub(crate) fn at(descriptor: u64, limit: u64) -> Self {
         let (left, reserve) = (limit.saturating_sub(descriptor), reserve(limit));
         if left > reserve {
             Self::Plenty

@@ -305,10 +305,10 @@ fn dropped_cluster_logs_no_error_and_leaves_no_files() {
 /// The program of the processes below: starts clusters until one fails. It does nothing without their environment.
 #[tokio::test]
 async fn process_with_many_clusters() {
-    let Ok(count) = std::env::var("TEST_CLUSTERS") else { return };
+    let Ok(size) = std::env::var("TEST_CLUSTER_SIZE") else { return };
     let mut clusters = Vec::new();
-    for _ in 0..count.parse().unwrap() {
-        let cluster = TestCluster::start(3).await.unwrap();
+    for _ in 0..3 {
+        let cluster = TestCluster::start(size.parse().unwrap()).await.unwrap();
         let client = cluster.client("worker").await.unwrap();
         clusters.push((client, cluster));
     }
@@ -317,23 +317,27 @@ async fn process_with_many_clusters() {
 #[cfg(unix)]
 #[test]
 fn clusters_raise_a_low_limit_of_open_files_or_name_it() {
-    let run = |limit: &str| {
+    let run = |limit: &str, size: &str| {
         let script =
             format!("ulimit {limit} && exec \"$0\" --exact test_cluster::process_with_many_clusters");
         let mut shell = std::process::Command::new("sh");
         let output = shell
             .args(["-c", &script])
             .arg(std::env::current_exe().unwrap())
-            .env("TEST_CLUSTERS", "3")
+            .env("TEST_CLUSTER_SIZE", size)
             .output();
         String::from_utf8(output.unwrap().stdout).unwrap()
     };
-    let with_soft_limit = run("-Sn 64");
+    let with_soft_limit = run("-Sn 64", "3");
     assert!(with_soft_limit.contains("1 passed"), "{with_soft_limit}");
-    let with_hard_limit = run("-n 64");
-    assert!(
-        with_hard_limit.contains("of its 64 open files\n")
-            && with_hard_limit.contains("help: raise the limit (ulimit -n)"),
-        "{with_hard_limit}"
-    );
+
+    // The reserve is most of 40 files, so the only agent refuses its client while many files are free.
+    for (limit, size) in [(64, "3"), (40, "1")] {
+        let with_hard_limit = run(&format!("-n {limit}"), size);
+        assert!(
+            with_hard_limit.contains(&format!("of its {limit} open files\n"))
+                && with_hard_limit.contains("help: raise the limit (ulimit -n)"),
+            "{with_hard_limit}"
+        );
+    }
 }

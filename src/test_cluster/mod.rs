@@ -30,7 +30,7 @@ use self::{
 use crate::{
     agent::Agent,
     client::Client,
-    error::StartError,
+    error::{ConnectError, StartError},
     rpc::MemberRole,
     runtime::{self, BoxFuture, lock},
     types::{Diagnostic, limits::FOUNDERS_MAX},
@@ -120,8 +120,13 @@ impl TestCluster {
                 return Err(TestClusterError::Size { size });
             }
             open_files::raise_limit();
-            let resources = Resources::new(size).map_err(|error| TestClusterError::Setup {
-                detail: open_files::shortage().unwrap_or_else(|| Diagnostic::of(error)).to_string(),
+            let resources = Resources::new(size).map_err(|error| {
+                let cause = Diagnostic::of(error);
+                let detail = match open_files::shortage() {
+                    Some(shortage) => shortage.detail(cause),
+                    None => cause,
+                };
+                TestClusterError::Setup { detail: detail.to_string() }
             })?;
             let cluster = Self {
                 agents: Mutex::default(),
@@ -179,7 +184,8 @@ impl TestCluster {
     /// Connects a client with this name to all agents.
     ///
     /// # Errors
-    /// [`TestClusterError::Connect`] if the name is invalid, or no agent answers.
+    /// [`TestClusterError::Connect`] if the name is invalid, or no agent answers. [`TestClusterError::Setup`] if it can't
+    /// connect while the process is short of files.
     pub async fn client(&self, name: impl Into<String>) -> Result<Client, TestClusterError> {
         let builder = Client::builder(name).agents(self.addresses()).share_runtime(self.shares_runtime);
         builder.connect().await.map_err(explain)
@@ -406,6 +412,12 @@ async fn wait_until_ready(started: &Started) -> Result<(), TestClusterError> {
 /// Without files, an agent or client fails in many ways, and few of its errors name the limit.
 fn explain(error: impl Into<TestClusterError>) -> TestClusterError {
     let error = error.into();
+
+    // More files don't make a name valid.
+    if matches!(error, TestClusterError::Connect(ConnectError::Config(_))) {
+        return error;
+    }
+
     match open_files::shortage() {
         Some(shortage) => TestClusterError::Setup { detail: shortage.detail(error).to_string() },
         None => error,

@@ -309,31 +309,41 @@ async fn process_with_many_clusters() {
     let mut clusters = Vec::new();
     for _ in 0..3 {
         let cluster = TestCluster::start(size.parse().unwrap()).await.unwrap();
+        let nameless = cluster.client("").await;
+        assert!(matches!(nameless, Err(TestClusterError::Connect(_))), "an invalid name has the wrong error");
         let client = cluster.client("worker").await.unwrap();
         clusters.push((client, cluster));
     }
 }
 
+/// The output of `process_with_many_clusters`, after `setup` in its shell.
+#[cfg(unix)]
+fn output_of_many_clusters(setup: &str, size: &str) -> String {
+    let script = format!("{setup} && exec \"$0\" --exact test_cluster::process_with_many_clusters");
+    let output = std::process::Command::new("sh")
+        .args(["-c", &script])
+        .arg(std::env::current_exe().unwrap())
+        .env("TEST_CLUSTER_SIZE", size)
+        .output();
+    String::from_utf8(output.unwrap().stdout).unwrap()
+}
+
+#[cfg(unix)]
+#[test]
+fn shortage_of_files_does_not_hide_an_unusable_temporary_directory() {
+    let output = output_of_many_clusters("ulimit -n 32 && export TMPDIR=/dev/null", "1");
+    assert!(output.contains("of its 32 open files") && output.contains("check TMPDIR"), "{output}");
+}
+
 #[cfg(unix)]
 #[test]
 fn clusters_raise_a_low_limit_of_open_files_or_name_it() {
-    let run = |limit: &str, size: &str| {
-        let script =
-            format!("ulimit {limit} && exec \"$0\" --exact test_cluster::process_with_many_clusters");
-        let mut shell = std::process::Command::new("sh");
-        let output = shell
-            .args(["-c", &script])
-            .arg(std::env::current_exe().unwrap())
-            .env("TEST_CLUSTER_SIZE", size)
-            .output();
-        String::from_utf8(output.unwrap().stdout).unwrap()
-    };
-    let with_soft_limit = run("-Sn 64", "3");
+    let with_soft_limit = output_of_many_clusters("ulimit -Sn 64", "3");
     assert!(with_soft_limit.contains("1 passed"), "{with_soft_limit}");
 
     // The reserve is most of 40 files, so the only agent refuses its client while many files are free.
     for (limit, size) in [(64, "3"), (40, "1")] {
-        let with_hard_limit = run(&format!("-n {limit}"), size);
+        let with_hard_limit = output_of_many_clusters(&format!("ulimit -n {limit}"), size);
         assert!(
             with_hard_limit.contains(&format!("of its {limit} open files\n"))
                 && with_hard_limit.contains("help: raise the limit (ulimit -n)"),

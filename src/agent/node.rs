@@ -6,6 +6,8 @@ use std::{
     time::Duration,
 };
 
+use futures_util::FutureExt as _;
+
 use super::{
     context::NodeContext,
     earlier_guards::EarlierGuards,
@@ -26,7 +28,7 @@ use super::{
 };
 use crate::{
     expiry::holder::LossReason,
-    lease::CommandQueue,
+    lease::{CommandQueue, release_at_stop},
     raft::{Consensus, Replica},
     rpc::{Call, RequestError, Slowdown},
     runtime,
@@ -360,6 +362,6 @@ impl Node {
 
     async fn release_all(&self, calls: Vec<Call<Outcome>>) {
         let releases = calls.iter().map(|call| self.router.leader().call(call, self.release_timeout()));
-        futures_util::future::join_all(releases).await;
+        release_at_stop(releases.map(|release| release.map(|result| result.is_ok()))).await;
     }
 }

@@ -17,9 +17,9 @@ const MS: Duration = Duration::from_millis(1);
 const ELECTION_TIME: Duration = Duration::from_secs(10);
 /// The time for an agent to catch up. It may need two snapshots: one that was sent while it was dead, and a new one.
 const CATCH_UP_TIME: Duration = Duration::from_secs(25);
-/// The number of leases that may have to expire before a name is granted: that of a dead holder, that of a dead waiter
-/// that is granted next, and one more because a new leader extends all leases.
-const EXPIRIES_MAX: u32 = 3;
+/// The number of ttls before a name is granted: one for a dead holder and all dead waiters together, and one more because a new
+/// leader starts every ttl again.
+const EXPIRIES_MAX: u32 = 2;
 /// The time for the membership to recover: an election, then one change after the other, for each member that joins or
 /// leaves. An agent that was removed during a fault only notices it after twenty election timeouts without a leader.
 const RECOVERY_TIME: Duration = Duration::from_secs(40);

@@ -93,6 +93,8 @@ pub struct History {
     pub notes: VecDeque<RecordedNote>,
     /// For each request of an agent, the index of its process in `processes`. Unlike `calls`, it is complete in every workload.
     pub(crate) requesters: BTreeMap<LeaseId, usize>,
+    /// For each lease and waiter, when its last confirmed renewal was sent. Unlike `calls`, it has the renewals in the background.
+    pub(crate) last_renewals: BTreeMap<LeaseId, Duration>,
     /// The agents whose clocks have jumped back. Unlike `faults`, it includes the operations of the script.
     pub(crate) clocks_set_back: BTreeSet<usize>,
 }
@@ -504,6 +506,12 @@ impl History {
             is_unnoticed && affects_tenure && at <= read_again + ttl()
         };
         self.keeps_drift_bound && !of_agent().any(prolongs_lease)
+    }
+
+    /// When the process ended that has requested the lease. The time of the grant doesn't show that process: a request can be
+    /// committed long after its end, if the cluster had no leader.
+    pub(super) fn end_of_requester(&self, id: LeaseId) -> Option<Duration> {
+        self.processes.get(*self.requesters.get(&id)?)?.until
     }
 
     /// The ttl with which the lease was granted.

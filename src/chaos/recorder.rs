@@ -95,6 +95,13 @@ impl Recorder {
         }
     }
 
+    /// The cluster has confirmed a renewal that was sent at this time.
+    pub(crate) fn record_renewal(&self, id: LeaseId, sent: Duration) {
+        let mut state = self.state();
+        let last = state.history.last_renewals.entry(id).or_default();
+        *last = sent.max(*last);
+    }
+
     /// The nemesis or the script performs an operation.
     pub(crate) fn record_op(&self, op: &NemesisOp) {
         let mut state = self.state();

@@ -40,6 +40,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::FutureExt as _;
 use tokio::sync::Notify;
 
 use self::reconnections::Reconnections;
@@ -51,7 +52,7 @@ use crate::{
     admission::{Class, ConcurrencyLimit, ReservedCapacity},
     config::Timing,
     expiry::holder::LossReason,
-    lease::{Answer, AnswerTimes, Renewer, Requester, UsualAnswers, try_ask_once},
+    lease::{Answer, AnswerTimes, Renewer, Requester, UsualAnswers, release_at_stop, try_ask_once},
     rpc::{Call, Request, RequestError, Response},
     runtime::{self, BoxFuture, Either, Stopwatch, Tasks, clock::Clock, lock, watch},
     state_machine::Outcome,
@@ -210,7 +211,7 @@ impl FailoverClient {
     async fn release_all(&self, calls: Vec<Call<Outcome>>) {
         let releases =
             calls.iter().map(|call| self.ask_with_failover(call.request(), self.release_timeout(), None));
-        futures_util::future::join_all(releases).await;
+        release_at_stop(releases.map(|release| release.map(|answer| answer.result.is_ok()))).await;
     }
 }
 

@@ -30,16 +30,21 @@
 //! - **A lease that is being expired can't be renewed.** This starts when
 //!   [`take_expired`](LeaderExpiry::take_expired) returns the lease, and lasts even if the proposal fails,
 //!   because an entry with an unknown result may still be committed.
-//! - **A deadline belongs to one grant.** `Expire` names the token of that grant, and the lease table ignores
-//!   it if the lease id has another token by now. So a waiter that becomes the holder can start a new
-//!   deadline while an `Expire` for the waiter is on its way. Reporting the same grant again changes nothing.
-//!   Otherwise a retried request could make a lease renewable that is being expired.
+//! - **`Expire` belongs to one grant.** It names the token of that grant, and the lease table ignores it if the
+//!   lease id has another token by now. Reporting the same grant again changes nothing. Otherwise a retried
+//!   request could make a lease renewable that is being expired.
 //! - **A new leader starts every deadline again**, because it doesn't know the last renewals. It enters them step by
 //!   step (`leader/inheritance.rs`).
 //!
+//! # Why a grant gives a waiter no new time
+//!
+//! A waiter that gets the name keeps its deadline. Otherwise a waiter that has died just before its turn would block the name
+//! for a whole ttl more. This is safe, because no holder counts from its grant. A holder counts from before it sent its request
+//! or a renewal (`src/lease/acquisition.rs`), and the waiter's deadline counts from after the arrival of each of these.
+//!
 //! # How long a dead holder can block a name
 //!
-//! With one leader, a lease expires `ttl × (1 + drift)` after its last successful renewal. The time in which
+//! With one leader, a lease or waiter expires `ttl × (1 + drift)` after its last renewal. The time in which
 //! the leader was stalled or uncertain comes on top, and at most [`STALL_TOLERANCE`] for a late timer. Each
 //! new leader starts again. So the name is free when one leader has stayed for `ttl × (1 + drift)` (rule L6).
 //!
@@ -103,8 +108,6 @@ struct Deadline {
     /// `ttl × (1 + drift)` in milliseconds, rounded up.
     span_ms: u32,
     has_token: bool,
-    /// A waiter whose process has ended.
-    is_dead_waiter: bool,
     is_renewed: bool,
     state: DeadlineState,
 }
@@ -119,7 +122,6 @@ impl Deadline {
             span_ms,
             token: token.map_or(0, Token::get),
             has_token: token.is_some(),
-            is_dead_waiter: false,
             is_renewed: false,
             state: DeadlineState::Renewable,
         }
@@ -234,30 +236,46 @@ impl LeaderExpiry {
 
     /// Starts a deadline: after a grant with its token, after joining a queue with `None`.
     ///
-    /// A waiter that becomes the holder gets a new deadline, unless its process has [ended](Self::expire_now). Reporting
-    /// the same grant again changes nothing.
+    /// A waiter that becomes the holder keeps its deadline. Reporting the same grant again changes nothing.
     pub(crate) fn start(&mut self, id: LeaseId, token: Option<Token>, ttl: Duration, now: Moment) {
         if self.is_idle() {
             // The timer didn't run, because there was nothing to expire. That was no stall.
             self.last_wake = now;
         }
-        let is_dead = match self.deadlines.get(&id) {
+
+        if let Some(&old) = self.deadlines.get(&id) {
             // Not a newer grant: later grants have larger tokens, and `None < Some(_)`.
-            Some(deadline) if token <= deadline.token() => return,
-            Some(deadline) => {
-                self.by_time.remove(&DeadlineKey { at: deadline.at, id });
-                deadline.is_dead_waiter
+            if token <= old.token() {
+                return;
             }
-            None => false,
-        };
+            let is_waiter = !old.has_token;
+            injected!(GrantRestartsDeadline => let is_waiter = false);
+            if is_waiter {
+                return self.grant_to_waiter(id, old, token, now);
+            }
+            self.remove(&id);
+        }
+
         let span_ms = whole_ms(self.drift.lengthen(ttl));
         let from = self.count_delay_until(now);
         let at = self.stored(from, Duration::from_millis(span_ms.into()));
         self.by_time.insert(DeadlineKey { at, id }, ());
         self.deadlines.insert(id, Deadline::new(at, token, span_ms));
-        if is_dead {
-            self.expire_now(&id, now);
+    }
+
+    fn grant_to_waiter(&mut self, id: LeaseId, waiter: Deadline, token: Option<Token>, now: Moment) {
+        let mut holder = Deadline { state: waiter.state, ..Deadline::new(waiter.at, token, waiter.span_ms) };
+        let mut at = waiter.at;
+        injected!(GrantShortensDeadline => at -= nanos(waiter.span() / 2).min(at));
+
+        // The `Expire` that is under way names no token, so it can't end the lease. The timer must propose another one, and is
+        // asked for that now: a time in the past would look like a stall.
+        if waiter.state == DeadlineState::Expiring {
+            let from = self.count_delay_until(now);
+            holder.state = DeadlineState::NotRenewable;
+            at = at.max(self.stored(from, Duration::ZERO));
         }
+        self.reschedule(id, holder, at);
     }
 
     /// Removes the deadline of a lease, a waiter or a lock delay that has ended in the lease table.
@@ -298,13 +316,8 @@ impl LeaderExpiry {
 
     /// The process that had this lease or waiter has ended. It can't be renewed any more, and its deadline is now.
     /// Ignores lock delays, and what could not be renewed before.
-    ///
-    /// A waiter may get the lease before its expiry is committed. Then that lease expires at once, too.
     pub(crate) fn expire_now(&mut self, id: &LeaseId, now: Moment) {
         self.count_delay_until(now);
-        if let Some(deadline) = self.deadlines.get_mut(id) {
-            deadline.is_dead_waiter = !deadline.has_token;
-        }
         let deadline = self.deadlines.get(id).filter(|deadline| deadline.state == DeadlineState::Renewable);
         if let Some(&deadline) = deadline {
             let at = self.stored(now, Duration::ZERO).min(deadline.at);
@@ -398,7 +411,7 @@ impl LeaderExpiry {
     /// The `Expire` for these lease ids failed, or its result is unknown. They expire again after
     /// [`EXPIRE_RETRY_PAUSE`]. They still can't be renewed, because the entry may be committed later.
     ///
-    /// Ignores lease ids that have ended in the meantime, and waiters that have become holders.
+    /// Ignores lease ids that have ended in the meantime, or that wait for their next `Expire` already.
     pub(crate) fn retry_expiry(&mut self, ids: &[LeaseId], now: Moment) {
         let from = self.count_delay_until(now);
         for id in ids {

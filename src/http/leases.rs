@@ -12,7 +12,7 @@
 //! lease, it counts `valid_for_ms` from that reading.
 //!
 //! - The agent always renews the lease before it answers, and the leader counts `ttl × (1 + drift)` from the arrival of that
-//!   renewal, or from a later grant. `valid_for_ms` is `ttl × (1 − drift)`. The caller began to count earlier.
+//!   renewal, also if the grant comes later. `valid_for_ms` is `ttl × (1 − drift)`. The caller began to count earlier.
 //! - The answer to an acquire alone would prove nothing: the lease may have been granted to an earlier copy of the request.
 //! - After a long wait, `valid_for_ms` may be over when the answer arrives. So the answer also has `waited_ms`: for how long
 //!   the agent had the request before it sent the renewal, `× (1 − drift)`. The caller may add it. While the agent's clock
@@ -355,8 +355,8 @@ impl Shared {
         {
             return Err(Problem::ended(describe_rejection(&rejection)));
         }
-        // A lease id first waits and then holds. So if it holds in this replica, it also did so when the leader renewed it,
-        // or the grant came later. In both cases the leader's deadline counts from a later time than `renewed_at`.
+        // The leader may have renewed a waiter that holds by now. A grant keeps the deadline, so that counts from a later time
+        // than `renewed_at` in both cases.
         let held = match self.agent.find_local(id) {
             Some(held) => Some(held),
             None => self.agent.find(id).await?,

@@ -30,6 +30,7 @@ use super::{
     command_queue::CommandQueue,
     grant_polls::GrantPolls,
     pending_releases::PendingReleases,
+    release_rule::ReleaseMode,
     renewer::{RenewalPolicy, Renewer},
     requested_names::RequestedNames,
     requester::Requester,
@@ -80,7 +81,6 @@ pub struct LeaseRequest {
     policy: RenewalPolicy,
     is_guard: bool,
     has_watchdog: bool,
-    grace_period: Duration,
     mode: Mode,
     lock_delay: Duration,
     period: Option<Duration>,
@@ -98,10 +98,9 @@ impl LeaseRequest {
             ttl: None,
             wait_at_most: None,
             metadata: Bytes::new(),
-            policy: RenewalPolicy { auto_renew: true, auto_release: true, has_grace_period: false },
+            policy: RenewalPolicy::DEFAULT,
             is_guard: false,
             has_watchdog: false,
-            grace_period: Duration::ZERO,
             mode: Mode::Exclusive,
             lock_delay: Duration::ZERO,
             period: None,
@@ -162,7 +161,7 @@ impl LeaseRequest {
     /// Hazard: after a stop, the next start on this machine ends the lease at once. If the work may still run, call
     /// [`Lease::leave_to_expire`] before the stop.
     pub fn manual_release(mut self) -> Self {
-        self.policy.auto_release = false;
+        self.policy.release.restrict_to(ReleaseMode::Manual);
         self
     }
 
@@ -195,8 +194,7 @@ impl LeaseRequest {
     /// # Ok(()) }
     /// ```
     pub fn grace_period(mut self, span: Duration) -> Self {
-        self.policy.has_grace_period = true;
-        self.grace_period = span.min(TTL_MAX);
+        self.policy.set_grace_period(span.min(TTL_MAX));
         self
     }
 
@@ -254,13 +252,14 @@ impl LeaseRequest {
     /// its connection. Requests that the holder sent before may still arrive in this time, at a resource without a
     /// fence.
     ///
-    /// Default: no delay. Maximum: 24 h. Only for exclusive leases. A released lease has no delay. After a change of
-    /// leader, the delay starts again.
+    /// Default: no delay. Maximum: 24 h. Only for exclusive leases. A lease that is released while it is valid has no delay.
+    /// A lost lease has it, even if the program releases or drops it. After a change of leader, the delay starts again.
     ///
     /// The agent is recognized by its name, so give each agent a different one. It has to ask for the name alone: its requests
     /// for several names wait like all others.
     pub fn lock_delay(mut self, span: Duration) -> Self {
         self.lock_delay = span;
+        self.policy.release.has_lock_delay = !span.is_zero();
         self
     }
 
@@ -450,7 +449,6 @@ impl LeaseRequest {
             policy: self.policy,
             is_guard: self.is_guard,
             kill_timer,
-            grace_period: self.grace_period,
             mode: self.mode,
             lock_delay_ms,
             period_ms: self.period.map_or(0, ceil_ms),

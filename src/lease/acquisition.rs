@@ -5,7 +5,7 @@
 //! 1. [`request_lease`](Acquisition::request_lease) draws a lease id and sends the request, again and again with the
 //!    same id. That is harmless (rule L7).
 //! 2. If the name is not free, [`wait_for_grant`](Acquisition::wait_for_grant) waits for the turn. The renewer keeps
-//!    the place in the queue alive meanwhile.
+//!    the place in the queue alive meanwhile, and during the next step.
 //! 3. [`confirm`](Acquisition::confirm) renews the granted lease once, unless it came quickly.
 //!
 //! If the lease id has ended without a usable lease, the next attempt draws another one. Next: `command_queue.rs`, which
@@ -17,7 +17,7 @@
 //! *before* the leader started to count:
 //!
 //! - **Granted at once, or after a [short wait](SHORT_WAIT):** the holder counts from before it sent the request.
-//!   Every leader counts from the moment when it applied the grant, or later. No grant comes before its request.
+//!   Every leader counts from the moment when it applied the request, or later.
 //! - **In the cases below:** the holder renews the lease once, and counts from before that renewal. So it never returns a lease
 //!   that has already expired.
 //!
@@ -57,7 +57,7 @@ use super::{
     Grant, GrantedNames, Lease,
     acquire::LeaseContext,
     cancel_on_drop::{CancelOnDrop, OpenCancels, cancel_timeout},
-    renewer::{Origin, RenewalPolicy},
+    renewer::{Origin, RenewalPolicy, WaiterHandle},
     time_limit::TimeLimit,
 };
 use crate::{
@@ -104,7 +104,6 @@ pub(super) struct Acquisition {
     pub(super) is_guard: bool,
     /// `None` without a watchdog.
     pub(super) kill_timer: Option<KillTimer>,
-    pub(super) grace_period: Duration,
     pub(super) started_at: Moment,
     pub(super) mode: Mode,
     pub(super) lock_delay_ms: u64,
@@ -149,7 +148,7 @@ impl Acquisition {
         self: Arc<Self>,
         on_wait: &mut Option<OnWait>,
     ) -> BoxFuture<'_, Result<Lease, AcquireError>> {
-        if self.policy.has_grace_period {
+        if self.policy.grace_period().is_some() {
             Box::pin(self.acquire_until_recall(on_wait))
         } else {
             Box::pin(self.acquire(on_wait))
@@ -252,6 +251,8 @@ impl Acquisition {
             return Ok(Attempt::Retry);
         };
         let id = cancel.id;
+        cancel.is_in_table =
+            matches!(outcome, Outcome::Granted { .. } | Outcome::GrantedAny { .. } | Outcome::Queued { .. });
         match outcome {
             Outcome::Granted { .. } | Outcome::Queued { .. } | Outcome::AlreadyRan(_)
                 if self.period_ms > 0 && self.now().since(sent) > *tick_error_max =>
@@ -261,11 +262,17 @@ impl Acquisition {
                 Ok(Attempt::Repeat)
             }
             Outcome::Granted { token } => {
-                self.accept_grant(self.grant(id, token, None), (!repeated).then_some(sent), cancel).await
+                self.accept_grant(self.grant(id, token, None), (!repeated).then_some(sent), cancel, None)
+                    .await
             }
             Outcome::GrantedAny { name, token } => {
-                self.accept_grant(self.grant(id, token, Some(name)), (!repeated).then_some(sent), cancel)
-                    .await
+                self.accept_grant(
+                    self.grant(id, token, Some(name)),
+                    (!repeated).then_some(sent),
+                    cancel,
+                    None,
+                )
+                .await
             }
             Outcome::Queued { position } => {
                 // Boxed, as the other steps that most acquires skip. So their futures stay small.
@@ -352,19 +359,35 @@ impl Acquisition {
         if self.kill_timer.is_some() { watchdog::until_loss(self.ttl) } else { self.ttl }
     }
 
-    /// Returns a granted lease. It counts from `sent`, the clock before the acquire, if that is known and recent.
+    /// Returns a granted lease. It counts from `sent`, the clock before the acquire, if that is known and recent. `waiter` is its
+    /// place in the queue, if it had one.
     async fn accept_grant(
         &self,
         grant: Grant,
         sent: Option<Moment>,
         cancel: CancelOnDrop,
+        waiter: Option<WaiterHandle>,
     ) -> Result<Attempt, AcquireError> {
-        match sent.filter(|sent| {
+        let recent = sent.filter(|sent| {
             !self.has_other_cluster(&cancel) && self.can_count_from(*sent, self.usable_ttl() / 3)
-        }) {
-            Some(sent) => Ok(self.create_lease(grant, sent, cancel)),
-            None => Box::pin(self.confirm(grant, cancel)).await,
+        });
+        let sent = match recent {
+            Some(sent) => sent,
+            None => match Box::pin(self.confirm_beside(&cancel, waiter.as_ref())).await {
+                Ok(Some(sent)) => sent,
+                Ok(None) => return Ok(Attempt::Retry),
+                Err(reason) => {
+                    drop(waiter);
+                    return Err(Box::pin(self.give_up(cancel, reason)).await);
+                }
+            },
+        };
+
+        // The lease may have been revoked, and released already. A renewal from before that must not hide it.
+        if waiter.is_some_and(|waiter| !waiter.finish()) {
+            return Ok(Attempt::Retry);
         }
+        Ok(self.create_lease(grant, sent, cancel))
     }
 
     /// The lease was granted to a request that was sent at `sent`, and is valid from then on.
@@ -375,15 +398,9 @@ impl Acquisition {
             return Attempt::Retry;
         };
 
-        let Some(lease) = Lease::new(
-            self.context.clone(),
-            cancel.node,
-            grant,
-            state,
-            self.policy,
-            self.grace_period,
-            Origin::Request,
-        ) else {
+        let Some(lease) =
+            Lease::new(self.context.clone(), cancel.node, grant, state, self.policy, Origin::Request)
+        else {
             return Attempt::Retry;
         };
         cancel.disarm();
@@ -403,24 +420,20 @@ impl Acquisition {
         }
     }
 
-    /// Renews the granted lease once. The deadline of the holder counts from this renewal.
-    async fn confirm(&self, grant: Grant, cancel: CancelOnDrop) -> Result<Attempt, AcquireError> {
-        injected!(NoConfirmingRenewal => return Ok(self.create_lease(grant, self.now(), cancel)));
+    /// Renews the granted lease once. Returns the clock before that renewal, from which the holder's deadline counts. `None` if the
+    /// lease has ended.
+    async fn confirm(&self, cancel: &CancelOnDrop) -> Result<Option<Moment>, AcquireError> {
+        injected!(NoConfirmingRenewal => return Ok(Some(self.now())));
         let mut late_answers = 0;
         let mut age_max = self.usable_ttl() / 3;
         loop {
-            if self.has_other_cluster(&cancel) {
-                return Ok(Attempt::Retry);
+            if self.has_other_cluster(cancel) {
+                return Ok(None);
             }
-            let timeout = match self.left_up_to(self.limit.answer, CONFIRM_TIMEOUT.max(self.ttl * 2 / 3)) {
-                Ok(timeout) => timeout,
-                Err(timed_out) => return Err(self.give_up(cancel, timed_out).await),
-            };
+            let timeout = self.left_up_to(self.limit.answer, CONFIRM_TIMEOUT.max(self.ttl * 2 / 3))?;
             let sent = self.now();
-            match self.context.queue.renew(grant.id, timeout).await {
-                Ok(RenewResult::Extended) if self.can_count_from(sent, age_max) => {
-                    return Ok(self.create_lease(grant, sent, cancel));
-                }
+            match self.context.queue.renew(cancel.id, timeout).await {
+                Ok(RenewResult::Extended) if self.can_count_from(sent, age_max) => return Ok(Some(sent)),
                 // A good part of the ttl is over, or the clock went back. Renew again, but not for ever: no other agent
                 // gets the lease meanwhile.
                 Ok(RenewResult::Extended) => {
@@ -432,15 +445,14 @@ impl Acquisition {
                         let detail = format!(
                             "each renewal took longer than {age_max:.1?} of the ttl of {ttl:?}; choose a longer ttl"
                         );
-                        let reason = self.error_of(RequestError::Unavailable(detail.into()));
-                        return Err(self.give_up(cancel, reason).await);
+                        return Err(self.error_of(RequestError::Unavailable(detail.into())));
                     }
                 }
-                Ok(RenewResult::Rejected(_)) => return Ok(Attempt::Retry),
+                Ok(RenewResult::Rejected(_)) => return Ok(None),
                 Err(detail) if detail.is_transient() => {
                     tracing::debug!(name = %self.name, %detail, "could not confirm a granted lease; trying again");
                 }
-                Err(failure) => return Err(self.give_up(cancel, self.error_of(failure)).await),
+                Err(failure) => return Err(self.error_of(failure)),
             }
         }
     }

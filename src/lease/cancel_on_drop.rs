@@ -70,12 +70,14 @@ pub(super) struct CancelOnDrop {
     pub(super) id: LeaseId,
     /// The node id that requested the lease.
     pub(super) node: NodeId,
+    /// Whether the cluster has answered that the id holds or waits.
+    pub(super) is_in_table: bool,
 }
 
 impl CancelOnDrop {
     pub(super) fn new(acquisition: &Arc<Acquisition>, id: LeaseId, node: NodeId) -> Self {
         acquisition.context.renewer.add_request(id);
-        Self { acquisition: Some(acquisition.clone()), id, node }
+        Self { acquisition: Some(acquisition.clone()), id, node, is_in_table: false }
     }
 
     pub(super) fn disarm(&mut self) {
@@ -100,6 +102,7 @@ impl Drop for CancelOnDrop {
     fn drop(&mut self) {
         let Some(acquisition) = self.acquisition.take() else { return };
         let (id, context) = (self.id, acquisition.context.clone());
+        let is_in_table = self.is_in_table;
         let release = PendingRelease::begin(&acquisition.context, acquisition.plain_name(), id);
         acquisition.open_cancels.ids().push(id);
         context.requester.spawn(Box::pin(async move {
@@ -107,7 +110,10 @@ impl Drop for CancelOnDrop {
             // A batch with the acquire is still sent for the others in it.
             let timeout = acquisition.ttl + BATCH_TIME_MAX;
             // After a failure the id stays open, and an acquisition that still runs tries again.
-            let _ = acquisition.open_cancels.send(requester, id, timeout).await;
+            let result = acquisition.open_cancels.send(requester, id, timeout).await;
+            if is_in_table && result.is_err_and(|failure| failure.is_transient()) {
+                acquisition.context.repeat_in_background(Call::cancel(id));
+            }
             drop(release);
         }));
         // Last, so that a stop finds either the id or the task.

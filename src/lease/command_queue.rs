@@ -14,7 +14,7 @@
 //! | this process's acquires | [`Requester::acquires_max`]; the others wait here, before their ttl begins | are dropped |
 //! | this process's releases | all | get some time to end |
 //! | `Lease::renew`, and renewals that confirm a grant; all others are in `renewer.rs` | all | are dropped |
-//! | single commands that an agent has admitted from a client or over HTTP | all | are dropped |
+//! | single commands that an agent has admitted from a client or over HTTP, and [releases in the background](super::background_release) | all | are dropped |
 //!
 //! The limit for acquires is half of the requests that a connection accepts, so renewals, releases and reads always find room. An acquire
 //! counts only until it is answered, not while it waits in the queue of its name.
@@ -181,7 +181,7 @@ impl CommandQueue {
         &*self.requester
     }
 
-    /// Sends a request that the agent has admitted. A single acquire or release shares a message with others. Cancel-safe.
+    /// Sends a request that needs no admission, or has it. A single acquire or release shares a message with others. Cancel-safe.
     pub(crate) async fn ask(self: &Arc<Self>, request: &Request, timeout: Duration) -> Answer {
         let Some(command) = BatchedRequest::new(request) else {
             return self.requester.ask(request, timeout, None).await;
@@ -196,10 +196,17 @@ impl CommandQueue {
         id: LeaseId,
         timeout: Duration,
     ) -> Result<RenewResult, RequestError> {
+        #[cfg(feature = "chaos")]
+        let sent = runtime::program_event::SentRenewal::now();
         let (reply, _) = self.push(Command::Renew(id), timeout);
         let reply = runtime::timeout(timeout + REPLY_DELAY_MAX, reply).await;
         let reply = reply.map_err(|runtime::TimedOut| RequestError::Unknown(STALLED.into()))?;
-        Call::renew_one(id).reply(reply.map_err(|_| self.requester.stop_error())?.result?)
+        let result = Call::renew_one(id).reply(reply.map_err(|_| self.requester.stop_error())?.result?);
+        #[cfg(feature = "chaos")]
+        if matches!(result, Ok(RenewResult::Extended)) {
+            sent.confirm(id);
+        }
+        result
     }
 
     /// Adds a command, which is sent until it is answered or the time is over. Also returns whether it has to wait for its turn.

@@ -101,6 +101,8 @@ impl Election {
         let proposal = proposal.into();
         loop {
             let leadership = self.campaign_patiently(|| self.candidacy().metadata(proposal.clone())).await?;
+            // Dropping the work stops none of its threads.
+            leadership.lease.expire_if_lost();
             match leadership.lease.guard(work(leadership.token())).await {
                 Ok(output) => {
                     self.resign(leadership).await;

@@ -7,6 +7,7 @@
 //! | What kills a holder that doesn't stop? | `state/watchdog.rs` |
 //! | Who renews leases, and when? | `renewer.rs`, `renewal_schedule.rs`; for `Lease::renew`, `command_queue.rs` |
 //! | How does a lease end? | this file: release and drop; `transfer.rs`; `recall.rs`; at a stop, `renewer/stop.rs` |
+//! | Who may release a lease, and when? | `release_rule.rs`; during an outage, `background_release.rs` |
 //! | How does a request reach the cluster? | `command_queue.rs`, `requester.rs`, `attempts.rs` |
 //! | Which methods do agents and clients share? | `cluster.rs`, `admin.rs`, `watch.rs` |
 //! | What else can leases be used for? | `election.rs`, `shards/` |
@@ -17,6 +18,7 @@ mod acquisition;
 mod admin;
 mod answer_times;
 mod attempts;
+mod background_release;
 mod cancel_on_drop;
 mod cluster;
 mod command_queue;
@@ -29,6 +31,7 @@ mod grant_polls;
 mod pending_releases;
 mod recall;
 mod recent_index;
+mod release_rule;
 mod renewal_schedule;
 mod renewer;
 mod requested_names;
@@ -59,7 +62,7 @@ pub(crate) use self::{
     answer_times::{AnswerTimes, UsualAnswers},
     attempts::{Attempts, SHORT_ATTEMPT, Waited},
     command_queue::CommandQueue,
-    renewer::Renewer,
+    renewer::{Renewer, release_at_stop},
     requester::{Answer, Requester},
     single_call::{call_once, repeat_init, slow_link_allowance, try_ask_once, try_call_once},
     state::{LeaseState, check_watchdog_ttl, watchdog_timer},
@@ -77,17 +80,18 @@ pub use self::{
 use self::{
     command_queue::{Command, Reply},
     pending_releases::PendingRelease,
+    release_rule::{Release, ReleasePolicy, Standing, Trigger},
     renewer::RenewalPolicy,
 };
 use crate::{
     error::{ReleaseError, RenewError},
     expiry::holder::{LeaseLost, LossReason},
-    rpc::{RenewRejection, RenewResult, RequestError},
+    rpc::{Call, RenewRejection, RenewResult, RequestError},
     runtime::{self, BoxFuture, Either, clock, injected_bug::injected},
     types::{LeaseId, Name, NameSet, NodeId, Token},
 };
 
-/// How long a release is sent again. After that, the lease expires.
+/// How long a caller waits for a release. After that, the release goes on in the background.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The right to a name, until its deadline. Returned by [`ClusterHandle::acquire`].
@@ -98,7 +102,8 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 ///
 /// *Dropping* a lease releases it in the background, best effort; [`release`](Self::release) waits for the result. Each
 /// later acquire of this process comes after that release. A lease is not `Clone`, so one owner decides when it ends. Use
-/// an `Arc` to share it between tasks.
+/// an `Arc` to share it between tasks. Drop or release a *lost* lease, too, as soon as its work has stopped: after an outage,
+/// the next holder then doesn't wait for another ttl.
 ///
 /// No clock protects a write if the process pauses between `check` and the write. Pass the [`token`](Self::token) to
 /// the resource, and let a [`Fence`] there reject smaller ones. Send it before your first read, too. For a resource that
@@ -124,7 +129,7 @@ pub struct Lease {
     needs_release: AtomicBool,
     /// That of its release, or 0.
     exit_code: AtomicI32,
-    policy: RenewalPolicy,
+    has_grace_period: bool,
 }
 
 /// The identity of a granted lease.
@@ -176,10 +181,9 @@ impl Lease {
         grant: Grant,
         state: Arc<LeaseState>,
         policy: RenewalPolicy,
-        grace_period: Duration,
         origin: renewer::Origin,
     ) -> Option<Self> {
-        if !context.renewer.add_lease(grant.id, grant.name(), &state, policy, grace_period, origin) {
+        if !context.renewer.add_lease(grant.id, grant.name(), &state, policy, origin) {
             return None;
         }
         // Checked last, so that a lease can't be overlooked while the cluster changes.
@@ -188,7 +192,8 @@ impl Lease {
         }
         crate::metrics::add_held_leases(1.0);
         let (needs_release, exit_code) = (AtomicBool::new(true), AtomicI32::new(0));
-        Some(Self { context, grant, state, needs_release, exit_code, policy })
+        let has_grace_period = policy.grace_period().is_some();
+        Some(Self { context, grant, state, needs_release, exit_code, has_grace_period })
     }
 
     pub(crate) fn state(&self) -> &Arc<LeaseState> {
@@ -326,8 +331,14 @@ impl Lease {
     /// The lease ends at the first poll. Cancel-safe: after dropping the future, the release continues in the
     /// background.
     ///
+    /// For a lost lease, it returns [`Released::WasLost`], and only a revoked lease waits for the cluster. Any other loss may be due
+    /// to an outage, so that release is repeated in the background while the agent or client runs. It counts as a failed run of a
+    /// job. Nothing is sent for a lost lease with a [lock delay](LeaseRequest::lock_delay), after
+    /// [`leave_to_expire`](Self::leave_to_expire), or after [`LossReason::ClusterLost`].
+    ///
     /// # Errors
-    /// [`ReleaseError`] if no leader answered within 10 s: then the lease expires within its ttl.
+    /// [`ReleaseError`] if no leader answered within 10 s. Then the release goes on in the background, and the lease expires
+    /// within its ttl at the latest.
     pub async fn release(self) -> Result<Released, ReleaseError> {
         self.release_boxed().await
     }
@@ -351,8 +362,8 @@ impl Lease {
         self.release_boxed().await
     }
 
-    /// Releases the lease even if it is lost. The cluster may keep a lost lease for another ttl, for example after its leader
-    /// was stalled, and [`release`](Self::release) leaves it to expire. Call this when all work under the lease has stopped.
+    /// Releases the lease, and waits for the cluster's answer even if the lease is lost. Unlike [`release`](Self::release), it also
+    /// releases a lost lease with a lock delay, which skips the delay. Call this when all work under the lease has stopped.
     ///
     /// Does nothing after a release or a transfer. Cancel-safe in the same way as `release`.
     ///
@@ -362,7 +373,16 @@ impl Lease {
         self.state.disarm();
         // Before the request is sent (rule L1).
         self.state.end(LossReason::Released);
-        self.release_ended().await.inspect_err(|_| self.needs_release.store(true, Ordering::Release))
+        if !self.needs_release.swap(false, Ordering::AcqRel) {
+            return Ok(());
+        }
+
+        // Before the removal, so that a stop which waits for the removal finds the release.
+        let release = self.request_release(None);
+        self.context.renewer.remove(&self.grant.id);
+        self.wait_for_release(release)
+            .await
+            .inspect_err(|_| self.needs_release.store(true, Ordering::Release))
     }
 
     /// See [`release`](Self::release).
@@ -373,7 +393,7 @@ impl Lease {
     fn release_with(&self, exit_code: i32) -> BoxFuture<'_, Result<Released, ReleaseError>> {
         Box::pin(async move {
             self.state.disarm();
-            if let Some(release) = self.begin_release(Some(exit_code)) {
+            if let Some(release) = self.begin_release(Trigger::Call, Some(exit_code)) {
                 self.wait_for_release(release).await?;
             }
             Ok(match self.check() {
@@ -385,12 +405,7 @@ impl Lease {
 
     /// Releases a lease whose [`state`](Self::state) has already been ended by its user.
     pub(crate) async fn release_ended(&self) -> Result<(), ReleaseError> {
-        if !self.needs_release.swap(false, Ordering::AcqRel) {
-            return Ok(());
-        }
-        // Before the removal, so that a stop which waits for the removal finds the release.
-        let release = self.request_release(None);
-        self.context.renewer.remove(&self.grant.id);
+        let Some(release) = self.begin_release(Trigger::Call, None) else { return Ok(()) };
         self.wait_for_release(release).await
     }
 
@@ -411,26 +426,49 @@ impl Lease {
         }
     }
 
-    /// Ends the lease in this process, and sends its release. `None` if there is nothing to release.
-    fn begin_release(&self, exit_code: Option<i32>) -> Option<Reply> {
+    /// Ends the lease in this process, and sends its release if [the rule](release_rule) allows that. Returns the reply to wait for.
+    fn begin_release(&self, trigger: Trigger, exit_code: Option<i32>) -> Option<Reply> {
         if !self.needs_release.swap(false, Ordering::AcqRel) {
             return None;
         }
         self.exit_code.store(exit_code.unwrap_or(0), Ordering::Release);
-        // Before the request is sent. After that, another agent may hold the name (rule L1).
-        let was_valid = self.state.end(LossReason::Released);
-        // Before the removal, so that a stop which waits for the removal finds the release.
-        let release = was_valid.then(|| self.request_release(exit_code));
-        let was_in_renewer = self.context.renewer.remove(&self.grant.id);
-        // A lost lease needs no release, because it expires. But if this holder learned of a revocation from its own
-        // renewal, the renewer has not released the lease, and the next waiter would wait for the expiry.
-        // A run that lost its lease has failed, so it gets no exit code.
-        release.or_else(|| (was_in_renewer && self.is_revoked()).then(|| self.request_release(None)))
+
+        // The renewer ends a lease before it forgets it: when the cluster has ended it, or the library has released it.
+        let policy = self.context.renewer.policy(&self.grant.id)?.release;
+
+        // A lease that stays in the cluster doesn't count as released in the metrics.
+        let mut reply = None;
+        if release_rule::decide(policy, trigger, Standing::Valid, self.state.is_armed()) != Release::No {
+            // Before the request is sent. After that, another agent may hold the name (rule L1).
+            let was_valid = self.state.end(LossReason::Released);
+            // A run that lost its lease has failed, so it gets no exit code.
+            reply = if was_valid {
+                Some(self.request_release(exit_code))
+            } else {
+                self.release_after_end(policy, trigger)
+            };
+        }
+
+        // After the request, so that a stop which waits for the removal finds the release.
+        self.context.renewer.remove(&self.grant.id);
+        reply
+    }
+
+    /// Sends the release of a lease that has ended in this process, if the rule allows that. Returns the reply to wait for.
+    fn release_after_end(&self, policy: ReleasePolicy, trigger: Trigger) -> Option<Reply> {
+        let standing = Standing::of(self.state.peek_end().as_ref());
+        match release_rule::decide(policy, trigger, standing, self.state.is_armed()) {
+            Release::No => None,
+            Release::Awaited => Some(self.request_release(None)),
+            Release::InBackground => {
+                self.context.repeat_in_background(Call::release(self.grant.id, None));
+                None
+            }
+        }
     }
 
     fn is_revoked(&self) -> bool {
-        let reason = self.state.check().err();
-        matches!(reason, Some(LossReason::Revoked { .. } | LossReason::Transferred { .. }))
+        Standing::of(self.state.check().err().as_ref()) == Standing::Revoked
     }
 
     fn request_release(&self, exit_code: Option<i32>) -> Reply {
@@ -456,12 +494,8 @@ impl Drop for Lease {
         crate::metrics::add_held_leases(-1.0);
         self.state.disarm();
 
-        // After a failed transfer, neither has an effect: another `Lease` has the same id, and its renewals go on.
-        if self.policy.auto_release {
-            self.begin_release(None);
-        } else if self.needs_release.swap(false, Ordering::AcqRel) {
-            self.context.renewer.remove(&self.grant.id);
-        }
+        // After a failed transfer, this has no effect: another `Lease` has the same id, and its renewals go on.
+        self.begin_release(Trigger::Drop, None);
     }
 }
 

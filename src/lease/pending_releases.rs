@@ -67,6 +67,10 @@ impl PendingRelease {
         Self { context: context.clone(), name: name.cloned(), key }
     }
 
+    pub(super) fn context(&self) -> &LeaseContext {
+        &self.context
+    }
+
     /// `None` for a set.
     pub(super) fn name(&self) -> Option<&Name> {
         self.name.as_ref()

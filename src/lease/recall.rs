@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use super::Lease;
+use super::{Lease, release_rule::ReleaseMode};
 use crate::{expiry::holder::LossReason, runtime};
 
 impl Lease {
@@ -15,19 +15,35 @@ impl Lease {
     /// From now on, a revocation ends the lease without releasing it. A drop or a stop still releases it. Only for the Python package.
     #[doc(hidden)]
     pub fn keep_if_revoked(&self) {
-        self.context.renewer.keep_if_revoked(&self.grant.id);
+        let keep = |policy: &mut super::ReleasePolicy| policy.restrict_to(ReleaseMode::KeptIfRevoked);
+        self.context.renewer.change_release_policy(&self.grant.id, keep);
+    }
+
+    /// From now on, neither a release nor a drop frees the name of this lease if it is lost. Only for parts of leasehold that let go of
+    /// a lease while the program's work may go on.
+    #[doc(hidden)]
+    pub fn expire_if_lost(&self) {
+        self.context
+            .renewer
+            .change_release_policy(&self.grant.id, |policy| policy.is_owned_by_library = true);
+    }
+
+    /// Whether a revocation leaves the release to the program.
+    pub(super) fn is_kept_if_revoked(&self) -> bool {
+        let policy = self.context.renewer.policy(&self.grant.id);
+        policy.is_some_and(|policy| policy.release.mode < ReleaseMode::Automatic)
     }
 
     /// Whether to stop working: the lease has ended, or it has a [grace period](crate::leases::LeaseRequest::grace_period) and its agent
     /// or client stops. In the second case it is still valid, so finish the work, and release or drop the lease.
     #[must_use]
     pub fn is_recalled(&self) -> bool {
-        self.policy.has_grace_period && self.context.renewer.is_recalling() || self.check().is_err()
+        self.has_grace_period && self.context.renewer.is_recalling() || self.check().is_err()
     }
 
     /// Resolves when [`is_recalled`](Self::is_recalled) becomes true. Cancel-safe; any number of tasks may wait.
     pub async fn recalled(&self) {
-        if self.policy.has_grace_period {
+        if self.has_grace_period {
             runtime::select2(self.context.renewer.wait_for_recall(), self.state.lost()).await;
         } else {
             self.state.lost().await;

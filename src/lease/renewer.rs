@@ -18,11 +18,13 @@ use std::{
 
 use tokio::sync::Notify;
 
+pub(crate) use self::stop::release_at_stop;
 use self::{
     losses::Losses,
     message_times::{HEDGE_FLOOR_MAX, MessageTimes},
 };
 use super::{
+    release_rule::{self, Release, ReleaseMode, ReleasePolicy, Standing, Trigger},
     renewal_schedule::{DueRenewals, RenewalSchedule},
     requester::Requester,
     state::LeaseState,
@@ -97,13 +99,7 @@ enum NextRenewal {
 
 enum Subject {
     /// Dropping the lease ends its renewals, because the reference is weak. `unreported` is its name, while a loss needs a warning.
-    Lease {
-        state: Weak<LeaseState>,
-        policy: RenewalPolicy,
-        kept: Kept,
-        grace_ms: u32,
-        unreported: Option<Name>,
-    },
+    Lease { state: Weak<LeaseState>, policy: RenewalPolicy, has_watchdog: bool, unreported: Option<Name> },
     /// Boxed because there are far fewer waiters than leases.
     Waiter(Box<WaiterEntry>),
 }
@@ -113,27 +109,34 @@ enum Subject {
 pub(super) struct RenewalPolicy {
     /// Whether to renew it.
     pub(super) auto_renew: bool,
-    /// Whether to release it when it is dropped or revoked, or when the agent or client stops. Must be false if the
-    /// user of the lease knows only its date of expiry, and so can't notice an earlier end.
-    pub(super) auto_release: bool,
-    /// Whether a stop recalls it. Then neither a stop nor a revocation releases it, because its work may still run.
-    pub(super) has_grace_period: bool,
+    pub(super) release: ReleasePolicy,
+    /// Whether a stop recalls it, and waits for `grace_ms`. An `Option` would make each entry larger.
+    has_grace_period: bool,
+    grace_ms: u32,
+}
+
+impl RenewalPolicy {
+    /// That of a request without options.
+    pub(super) const DEFAULT: Self =
+        Self { auto_renew: true, release: ReleasePolicy::DEFAULT, has_grace_period: false, grace_ms: 0 };
+
+    /// How long a stop waits for the work under the lease.
+    pub(super) fn grace_period(&self) -> Option<Duration> {
+        if self.has_grace_period { Some(Duration::from_millis(self.grace_ms.into())) } else { None }
+    }
+
+    pub(super) fn set_grace_period(&mut self, span: Duration) {
+        self.has_grace_period = true;
+        self.grace_ms = u32::try_from(ceil_ms(span)).unwrap_or(u32::MAX);
+        self.release.restrict_to(ReleaseMode::ByOwner);
+    }
 }
 
 /// How a lease comes to the renewer.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Origin {
     Request,
-    FailedTransfer { keeps_if_revoked: bool },
-}
-
-/// When the renewer leaves the release to the holder, whatever the policy says. A field of the policy would make each `Lease` larger.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Kept {
-    Never,
-    IfRevoked,
-    /// For as long as the watchdog is armed.
-    ForWatchdog,
+    FailedTransfer,
 }
 
 /// A waiter in the queue of a name. It protects nothing, so it has no deadline here. It is renewed until the leader
@@ -237,19 +240,28 @@ impl RenewalEntry {
         }
     }
 
-    /// Whether the user releases or drops the lease, and the renewer never releases it.
-    fn has_manual_release(&self) -> bool {
-        let Subject::Lease { state, policy, kept, .. } = &self.subject else { return false };
-        let is_armed = *kept == Kept::ForWatchdog && state.upgrade().is_some_and(|state| state.is_armed());
+    /// Whether the renewer may release the lease by itself. No work runs under a waiter, so that may always be released.
+    fn may_release(&self, trigger: Trigger, standing: Standing) -> bool {
+        let Subject::Lease { state, policy, .. } = &self.subject else { return true };
+        let is_armed = state.upgrade().is_some_and(|state| state.is_armed());
         injected!(ReleasedUnderWatchdog => let is_armed = false);
-        !policy.auto_release || policy.has_grace_period || is_armed
+        release_rule::decide(policy.release, trigger, standing, is_armed) != Release::No
     }
 
-    fn kept(&self) -> Kept {
+    fn standing(&self) -> Standing {
+        let Subject::Lease { state, .. } = &self.subject else { return Standing::Valid };
+        Standing::of(state.upgrade().and_then(|state| state.peek_end()).as_ref())
+    }
+
+    fn policy(&self) -> Option<RenewalPolicy> {
         match self.subject {
-            Subject::Lease { kept, .. } => kept,
-            Subject::Waiter(_) => Kept::Never,
+            Subject::Lease { policy, .. } => Some(policy),
+            Subject::Waiter(_) => None,
         }
+    }
+
+    fn has_watchdog(&self) -> bool {
+        matches!(self.subject, Subject::Lease { has_watchdog: true, .. })
     }
 
     fn lease_with_grace_period(&self) -> Option<Arc<LeaseState>> {
@@ -352,24 +364,17 @@ impl Renewer {
         name: &Name,
         lease: &Arc<LeaseState>,
         policy: RenewalPolicy,
-        grace_period: Duration,
         origin: Origin,
     ) -> bool {
-        let kept = match origin {
-            _ if lease.has_watchdog() => Kept::ForWatchdog,
-            Origin::FailedTransfer { keeps_if_revoked: true } => Kept::IfRevoked,
-            Origin::FailedTransfer { .. } | Origin::Request => Kept::Never,
-        };
+        let has_watchdog = lease.has_watchdog();
 
         let mut state = self.lock();
         let is_stopping = state.is_stopped || policy.has_grace_period && self.is_recalling();
         let is_accepted = !is_stopping && (origin != Origin::Request || state.requested.remove(&id));
         if is_accepted {
-            let grace_ms = u32::try_from(ceil_ms(grace_period)).unwrap_or(u32::MAX);
             // A lease without renewals is meant to expire, but not to kill.
-            let unreported =
-                if policy.auto_renew || kept == Kept::ForWatchdog { Some(name.clone()) } else { None };
-            let lease = Subject::Lease { state: Arc::downgrade(lease), policy, kept, grace_ms, unreported };
+            let unreported = if policy.auto_renew || has_watchdog { Some(name.clone()) } else { None };
+            let lease = Subject::Lease { state: Arc::downgrade(lease), policy, has_watchdog, unreported };
             self.insert(state, id, lease);
         }
         is_accepted
@@ -402,7 +407,7 @@ impl Renewer {
         let entry = RenewalEntry { subject, next: NextRenewal::None };
         state.longest_ttl = state.longest_ttl.max(entry.ttl());
         // The warning must come before the kill, also if no renewal is sent because the program hangs.
-        if entry.kept() == Kept::ForWatchdog {
+        if entry.has_watchdog() {
             state.losses.watch_deadline(&id, &entry);
         }
         state.entries.insert(id, entry);
@@ -428,6 +433,24 @@ impl Renewer {
         self.lock().remove(id).is_some()
     }
 
+    /// Removes a lease, and returns its policy. `None` if there was no such lease.
+    pub(super) fn remove_lease(&self, id: &LeaseId) -> Option<RenewalPolicy> {
+        self.lock().remove(id)?.policy()
+    }
+
+    /// The policy of a lease. `None` if it has ended in the cluster, is released, or is left to expire.
+    pub(super) fn policy(&self, id: &LeaseId) -> Option<RenewalPolicy> {
+        self.lock().entries.get(id)?.policy()
+    }
+
+    pub(super) fn change_release_policy(&self, id: &LeaseId, change: impl FnOnce(&mut ReleasePolicy)) {
+        if let Some(RenewalEntry { subject: Subject::Lease { policy, .. }, .. }) =
+            self.lock().entries.get_mut(id)
+        {
+            change(&mut policy.release);
+        }
+    }
+
     /// The number for the next attempt to transfer a lease. It is larger than all earlier ones.
     pub(super) fn next_transfer_attempt(&self) -> u64 {
         let mut state = self.lock();
@@ -451,10 +474,10 @@ impl Renewer {
                 continue;
             };
 
-            // In its own task, so that a late response doesn't delay other renewals.
+            // In its own task, so that a late response doesn't delay other renewals. A stop needs no answer to a renewal.
             let renewer = self.clone();
             let sender = requester.clone();
-            requester.spawn(Box::pin(async move { renewer.send(sender, message, due).await }));
+            requester.spawn_abortable(Box::pin(async move { renewer.send(sender, message, due).await }));
         }
     }
 
@@ -509,6 +532,8 @@ impl Renewer {
         let MessageTimes { patience, hedge_delay, timeout } =
             MessageTimes::new(shortest_ttl, longest_ttl, requester.usual_answers().other);
         let call = Call::renew(ids.clone());
+        #[cfg(feature = "chaos")]
+        let recorded = runtime::program_event::SentRenewal::now();
         let sent = self.clock.now();
         let mut answer = requester.ask(call.request(), timeout, Some(patience));
 
@@ -523,7 +548,15 @@ impl Renewer {
         injected!(LateAnswerCountsForNewerRenewal => let sent = if is_late { sent + hedge_delay } else { sent });
 
         match answer.result.and_then(|response| call.reply(response)) {
-            Ok(results) => self.handle_results(message, &ids, results, sent),
+            Ok(results) => {
+                #[cfg(feature = "chaos")]
+                for (id, _) in
+                    ids.iter().zip(&results).filter(|(_, result)| **result == RenewResult::Extended)
+                {
+                    recorded.confirm(*id);
+                }
+                self.handle_results(message, &ids, results, sent);
+            }
             // The renewals were scheduled again at the hedge delay.
             Err(_) if is_late => {}
             Err(error) => {
@@ -559,7 +592,7 @@ impl Renewer {
             let Some(entry) = state.entries.get_mut(id) else { continue };
             let is_in_message = entry.next == NextRenewal::Sent(message);
             match result {
-                // Also if a waiter has become a lease since. The leader counts from the grant then, which is later.
+                // Also if a waiter has become a lease since, because a grant keeps the leader's deadline.
                 RenewResult::Extended => {
                     late += usize::from(entry.is_late());
                     entry.handle_renewal(sent);
@@ -578,9 +611,14 @@ impl Renewer {
                 RenewResult::Rejected(RenewRejection::Revoked(revocation)) => {
                     state.handle_revocation(id, &revocation);
                 }
-                // A waiter that was being expired may have been granted the name since.
+                // At a leader of release 0.1.7 or earlier, a waiter that was being expired may have got a valid lease since.
                 RenewResult::Rejected(RenewRejection::Expiring | RenewRejection::Unknown)
                     if !is_in_message => {}
+                // The leader may lose its quorum before the expiry is committed. So the entry stays, for the program's release.
+                RenewResult::Rejected(RenewRejection::Expiring) => {
+                    entry.next = NextRenewal::None;
+                    state.end(id, LossReason::RenewalRejected);
+                }
                 RenewResult::Rejected(_) => {
                     state.end(id, LossReason::RenewalRejected);
                     state.remove(id);

@@ -6,12 +6,13 @@
 //! If there is no such waiter, the lease stays as it is, and the state machine closes this attempt. So a late copy of
 //! the request can't take the lease away. Then the holder renews the lease once, and can use it again.
 
-use std::{
-    sync::atomic::{AtomicBool, AtomicI32, Ordering},
-    time::Duration,
-};
+use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 
-use super::{Lease, LeaseState, renewer::Origin};
+use super::{
+    Lease, LeaseState,
+    release_rule::Trigger,
+    renewer::{Origin, RenewalPolicy},
+};
 use crate::{
     expiry::holder::LossReason,
     lease::TransferError,
@@ -35,8 +36,7 @@ pub struct Transferred {
 #[derive(Clone, Copy)]
 struct BeforeTransfer {
     node: NodeId,
-    grace_period: Duration,
-    keeps_if_revoked: bool,
+    policy: RenewalPolicy,
 }
 
 /// Warns if a transfer fails or is cancelled, and so leaves a watchdog armed.
@@ -109,24 +109,20 @@ impl Lease {
             let node = self.context.requester.node_id();
             let name = self.name().clone();
             self.needs_release.store(false, Ordering::Release);
-            let before = BeforeTransfer {
-                node,
-                grace_period: self.context.renewer.grace_period(&self.grant.id),
-                keeps_if_revoked: self.context.renewer.keeps_if_revoked(&self.grant.id),
-            };
             // From now on, nothing renews the lease.
-            let was_in_renewer = self.context.renewer.remove(&self.grant.id);
-            if !self.state.end(LossReason::Released) {
-                if was_in_renewer && self.is_revoked() {
-                    // This holder learned of the revocation from its own renewal, so the renewer has not released the
-                    // lease.
-                    self.release_in_background();
+            let policy = self.context.renewer.remove_lease(&self.grant.id);
+            let was_valid = self.state.end(LossReason::Released);
+            let (Some(policy), true) = (policy, was_valid) else {
+                if let Some(policy) = policy {
+                    self.release_after_end(policy.release, Trigger::Call);
                 }
                 return Err(match self.check() {
                     Err(lost) => TransferError::Lost(lost),
                     Ok(()) => self.unknown("the lease has ended for an unknown reason"), // Impossible: it has ended.
                 });
-            }
+            };
+
+            let before = BeforeTransfer { node, policy };
             if self.has_watchdog() {
                 return self.transfer_with_watchdog(to, before).await;
             }
@@ -168,11 +164,9 @@ impl Lease {
         result
     }
 
-    /// Releases the lease after a failed transfer, unless a watchdog needs the name to stay taken.
-    fn release_in_background(&self) {
-        if !self.has_watchdog() {
-            drop(self.request_release(None));
-        }
+    /// Releases the lease after a failed transfer. A watchdog is still armed, so its lease is left to expire.
+    fn release_in_background(&self, before: BeforeTransfer) {
+        self.release_after_end(before.policy.release, Trigger::Call);
     }
 
     /// This lease, which has ended and needs no release, for a task that outlives it.
@@ -184,7 +178,7 @@ impl Lease {
             state: self.state.clone(),
             needs_release: AtomicBool::new(false),
             exit_code: AtomicI32::new(0),
-            policy: self.policy,
+            has_grace_period: self.has_grace_period,
         }
     }
 
@@ -211,7 +205,11 @@ impl Lease {
             Err(RequestError::Stopped(detail)) => {
                 Err(TransferError::Stopped { name: self.name().clone(), detail })
             }
-            Err(failure) => Err(self.unknown(&failure.to_string())),
+            Err(failure) => {
+                // This process may still hold the lease, but nothing renews it.
+                self.release_in_background(before);
+                Err(self.unknown(&failure.to_string()))
+            }
             Ok(other) => Err(self.unknown(&format!("unexpected outcome: {other:?}"))),
         }
     }
@@ -235,23 +233,22 @@ impl Lease {
                     before.node,
                     self.grant.clone(),
                     state,
-                    self.policy,
-                    before.grace_period,
-                    Origin::FailedTransfer { keeps_if_revoked: before.keeps_if_revoked },
+                    before.policy,
+                    Origin::FailedTransfer,
                 ) {
                     return TransferError::NoSuchWaiter { name, to, lease: Box::new(lease) };
                 }
-                self.release_in_background();
+                self.release_in_background(before);
                 TransferError::Stopped { name, detail: STOPPED.to_owned() }
             }
             Ok(rejected) => {
                 // If it was revoked meanwhile, nothing else releases it.
-                self.release_in_background();
+                self.release_in_background(before);
                 TransferError::Lost(self.loss(super::loss_reason(Some(rejected))))
             }
             Err(failure) => {
                 // This process may still hold the lease, but nothing renews it.
-                self.release_in_background();
+                self.release_in_background(before);
                 self.unknown(&format!(
                     "there was no such waiter, and the lease could not be renewed: {:?}",
                     Response::Failed(failure)

@@ -197,6 +197,10 @@ mod switch {
         ReleasedUnderWatchdog,
         /// A watchdog kills after the whole ttl, by a timer that NTP can slow down.
         WatchdogWithoutMargin,
+        /// A waiter gets a whole new ttl with its grant, even if it is dead.
+        GrantRestartsDeadline,
+        /// A waiter loses half a ttl with its grant.
+        GrantShortensDeadline,
     }
 
     thread_local! {

@@ -1,6 +1,14 @@
 //! Tells a simulation what a program does with its leases, so that a workload needn't record it.
 
-use std::{any::Any, cell::RefCell, fs::File, panic::Location, rc::Rc, sync::Weak, time::Duration};
+use std::{
+    any::Any,
+    cell::RefCell,
+    fs::File,
+    panic::Location,
+    rc::Rc,
+    sync::{Arc, OnceLock, Weak},
+    time::Duration,
+};
 
 use super::guarded_work::WorkWaker;
 use crate::types::{LeaseId, Name, NodeId};
@@ -16,6 +24,10 @@ pub(crate) enum ProgramEvent {
     Requested(LeaseId, NodeId),
     /// The cluster has granted it this name. The first check of that lease follows.
     Granted(Name),
+    /// It sends a renewal, and needs the true time for [`Renewed`](Self::Renewed).
+    Renewing(Arc<OnceLock<Duration>>),
+    /// The cluster has confirmed the renewal of a lease or waiter that was sent at this true time.
+    Renewed(LeaseId, Duration),
     /// The call at this location has found a lease with this ttl valid.
     Checked(LeaseIdentity, &'static Location<'static>, Duration),
     /// It has ended a lease, or learnt of its end.
@@ -32,6 +44,25 @@ pub(crate) enum ProgramEvent {
     TokioTaskPolled,
     /// Its process has ended.
     ProcessEnded,
+}
+
+/// A renewal that waits for its answer.
+pub(crate) struct SentRenewal(Arc<OnceLock<Duration>>);
+
+impl SentRenewal {
+    /// Call this before the renewal is sent.
+    pub(crate) fn now() -> Self {
+        let sent = Arc::<OnceLock<Duration>>::default();
+        emit(|| ProgramEvent::Renewing(sent.clone()));
+        Self(sent)
+    }
+
+    /// The cluster has extended this lease id.
+    pub(crate) fn confirm(&self, id: LeaseId) {
+        if let Some(sent) = self.0.get() {
+            emit(|| ProgramEvent::Renewed(id, *sent));
+        }
+    }
 }
 
 type Listener = Rc<dyn Fn(ProgramEvent)>;

@@ -21,7 +21,7 @@ use leasehold::{
 
 use crate::{
     MS, S, batching, copied_disks, deployment, fleet, leadership, overload, redeployment, schedules, sets,
-    shards, slow_links, slow_parts, swarm, watchdog,
+    shards, slow_links, slow_parts, swarm, takeover, watchdog,
 };
 
 /// Each bug must be found with this many seeds.
@@ -73,6 +73,9 @@ fn run_with(seed: u64, bug: InjectedBug, is_injected: bool, faults: FaultPlan) -
     }
     if bug == InjectedBug::RenewalAfterExpiry {
         return confirm_a_grant_late(seed, is_injected.then_some(bug)).map(drop);
+    }
+    if bug == InjectedBug::GrantShortensDeadline {
+        return takeover::cut_off_after_a_short_wait(seed, is_injected.then_some(bug)).map(drop);
     }
     if bug == InjectedBug::EverythingAdmitted {
         return overload::run(seed, is_injected.then_some(bug)).map(drop);
@@ -198,7 +201,8 @@ fn confirm_a_grant_late(seed: u64, bug: Option<InjectedBug>) -> Result<Report<()
         sim.sleep(2 * S).await;
         sim.nemesis(NemesisOp::Isolate(waiter));
         lease.release().await.unwrap();
-        sim.sleep(1_700 * MS + (seed % 100) as u32 * 5 * MS).await;
+        // Its ttl counts from its last renewal in the queue, up to a third of the ttl before the grant.
+        sim.sleep(1_200 * MS + (seed % 200) as u32 * 5 * MS).await;
         sim.nemesis(NemesisOp::Rejoin(waiter));
         let _ = holder.await;
         sim.healed().await;
@@ -215,6 +219,7 @@ fn the_faults_alone_break_no_rule() {
         InjectedBug::NoStallCompensation,
         InjectedBug::HolderCountsFromAnswer,
         InjectedBug::RenewalAfterExpiry,
+        InjectedBug::GrantShortensDeadline,
     ] {
         for seed in 0..4 {
             run(seed, bug, false).unwrap();

@@ -18,6 +18,8 @@
 //! | `loss_before_grant.rs` | a holder is told of its loss before the next grant |
 //! | `cancellation.rs` | an error promises that nothing is held only when that is certain |
 //! | `outages.rs` | the length of an outage is not added to a lease that is granted or renewed at its end |
+//! | `takeover.rs` | dead waiters cost no second ttl, and living ones keep their turn |
+//! | `given_up_leases.rs` | a lease that the program gives up during an outage is free right after it |
 //! | `time_limits.rs` | an acquire keeps its time limit, and a short one grants a free name |
 //! | `graceful_stops.rs` | a stop waits for work with a grace period, and not for a hung disk |
 //! | `warnings.rs` | each loss is in one warning, and nothing floods the log |
@@ -69,6 +71,7 @@ mod effort;
 mod failpoints;
 mod failure_reports;
 mod fleet;
+mod given_up_leases;
 mod graceful_stops;
 mod guarded_work;
 mod injected_bugs;
@@ -99,6 +102,7 @@ mod shrink;
 mod slow_links;
 mod slow_parts;
 mod swarm;
+mod takeover;
 mod time_limits;
 mod tokio_code;
 mod uni_db;

@@ -1,4 +1,5 @@
-//! Rule L6: fairness. `queues.rs` has the queue rule, and this file follows the log.
+//! Rule L6: fairness. `queues.rs` has the queue rule, `takeover.rs` the time for which a dead process may block a name, and this
+//! file follows the log.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,6 +9,7 @@ use std::{
 use super::{
     Violation,
     queues::{LockDelay, Queues, Request},
+    takeover::late_expiries,
 };
 use crate::{
     chaos::history::{CallRequest, CallResponse, History, LoggedChange, LoggedEntry, RecordedSet, Scope},
@@ -19,10 +21,11 @@ use crate::{
 /// Waiters are granted in order, for every name that they cover. A request passes an earlier waiter only if that one waits
 /// for it. Other exceptions are the successor of a transferred or revoked lease, and the last holder of a name that is closed
 /// by a lock delay. A closed name opens when the delay is over. The entry that removes the last obstacle of a waiter grants
-/// its lease. After all faults are undone, each name and set is granted within a bound.
+/// its lease. After all faults are undone, each name and set is granted within a bound, and the leases and waiters of a dead
+/// process end within their own ttl.
 #[must_use]
 pub fn l6(history: &History) -> Vec<Violation> {
-    let mut found = Vec::new();
+    let mut found = late_expiries(history);
     let mut replay = Replay::new(history);
     for (index, entry) in &history.log {
         let violation = |text: String| Violation::new("L6", entry.at, format!("entry {index} {text}"));

@@ -35,6 +35,7 @@ mod progress;
 mod queues;
 mod replicas;
 mod set_coverage;
+mod takeover;
 mod tokens;
 mod watches;
 

@@ -7,15 +7,8 @@ use crate::{
     chaos::history::{CallRequest, CallResponse, History, Scope, Tenure},
     rpc::ChangeKind,
     state_machine::EndReason,
-    types::{LeaseId, Mode, Name},
+    types::{Mode, Name},
 };
-
-/// Whether the process that has requested the lease has ended by this time. The time of the grant doesn't show that process: a request
-/// can be committed long after its end, if the cluster had no leader.
-fn has_requester_ended(history: &History, id: LeaseId, at: Duration) -> bool {
-    let process = history.requesters.get(&id).and_then(|number| history.processes.get(*number));
-    process.and_then(|process| process.until).is_some_and(|until| until <= at)
-}
 
 /// A name of this scope that a lease of this mode can't have during the tenure.
 fn excluded_name<'a>(tenure: &'a Tenure, scope: Scope<'a>, mode: Mode) -> Option<&'a Name> {
@@ -70,19 +63,25 @@ pub fn l1(history: &History) -> Vec<Violation> {
     found
 }
 
-/// No lease ends while its holder still holds it. None expires before its ttl is over, since the grant and since the
-/// last renewal that was acknowledged, unless the process of its holder has ended.
+/// No lease ends while its holder still holds it. None expires before its ttl is over, since its request was committed and
+/// since the last renewal that was acknowledged, unless the process of its holder has ended. A grant gives a waiter no new time.
 #[must_use]
 pub fn l4(history: &History) -> Vec<Violation> {
     if !history.keeps_drift_bound {
         return Vec::new();
     }
+    let mut queued = BTreeMap::new();
     let mut granted = BTreeMap::new();
     let mut found = Vec::new();
     for (index, at, changed) in history.changes() {
         let id = changed.lease_id;
         match &changed.change.kind {
-            ChangeKind::Granted { ttl, .. } => drop(granted.insert(id, (at, *ttl))),
+            ChangeKind::Queued { .. } => drop(queued.insert(id, at)),
+            ChangeKind::Granted { ttl, .. } => {
+                // The log of real agents may begin after the request.
+                let unknown = if changed.from_queue { Duration::ZERO } else { at };
+                granted.insert(id, (queued.remove(&id).unwrap_or(unknown), *ttl));
+            }
             ChangeKind::Ended { name, token, reason: how, .. } => {
                 // The tenure covers the end, or starts after it. A lease that was already lost when the client got it
                 // does not count.
@@ -99,7 +98,8 @@ pub fn l4(history: &History) -> Vec<Violation> {
                     );
                     found.push(Violation::new("L4", at, text));
                 }
-                let Some((granted_at, ttl)) = granted.get(&id).filter(|_| *how == EndReason::Expired) else {
+                let Some((requested_at, ttl)) = granted.get(&id).filter(|_| *how == EndReason::Expired)
+                else {
                     continue;
                 };
                 let renewed = history.calls.iter().filter(|call| {
@@ -107,9 +107,11 @@ pub fn l4(history: &History) -> Vec<Violation> {
                         && call.response == CallResponse::Done
                         && call.returned < Some(at)
                 });
-                let last = renewed.map(|call| call.called).fold(*granted_at, Duration::max);
+                let in_background = history.last_renewals.get(&id).copied();
+                let last =
+                    renewed.map(|call| call.called).chain(in_background).fold(*requested_at, Duration::max);
                 // An agent that is back ends the leases of its last process.
-                if at < last + *ttl && !has_requester_ended(history, id, at) {
+                if at < last + *ttl && history.end_of_requester(id).is_none_or(|end| end > at) {
                     let text = format!(
                         "the lease on {name} with token {token} expires {:?} after its last renewal, its ttl is {ttl:?}",
                         at.saturating_sub(last)
@@ -152,7 +154,9 @@ pub fn l5(history: &History) -> Vec<Violation> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::chaos::check::sample_history::{S, call, ended, granted, id, set, tenure, valid_history};
+    use crate::chaos::check::sample_history::{
+        S, call, ended, granted, id, queued, set, tenure, valid_history,
+    };
     use crate::chaos::history::{FaultRecord, ProcessRun};
 
     #[test]
@@ -292,6 +296,19 @@ mod tests {
         assert_eq!(l4(&history), []);
         // The ttl is counted from the start of the renewal.
         history.calls.push(call(CallRequest::Renew(id(9)), 41 * S, 42 * S, CallResponse::Done));
+        assert_eq!(l4(&history).len(), 1);
+    }
+
+    #[test]
+    fn ttl_of_a_waiter_counts_from_its_request_or_its_last_renewal() {
+        let mut history = valid_history();
+        queued(&mut history, 10, 40 * S, "b", 9);
+        granted(&mut history, 11, 49 * S, "b", 9);
+        ended(&mut history, 12, 50 * S - Duration::from_nanos(1), "b", 9, EndReason::Expired);
+        assert_eq!(l4(&history).len(), 1);
+        history.log.get_mut(&12).unwrap().at = 50 * S;
+        assert_eq!(l4(&history), []);
+        history.last_renewals.insert(id(9), 43 * S);
         assert_eq!(l4(&history).len(), 1);
     }
 

@@ -108,6 +108,8 @@ impl Sim {
                     self.recorder().record_request(agent, id);
                 }
             }
+            ProgramEvent::Renewing(sent) => drop(sent.set(self.now())),
+            ProgramEvent::Renewed(id, sent) => self.recorder().record_renewal(id, sent),
             ProgramEvent::Granted(name) => granted.set(Some(name)),
             ProgramEvent::Checked(lease, call, ttl) => self.handle_check(lease, call, ttl),
             ProgramEvent::Ended(lease) => {

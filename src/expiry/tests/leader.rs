@@ -140,20 +140,36 @@ fn waiter_of_an_ended_process_that_becomes_holder_expires_now() {
 }
 
 #[test]
-fn waiter_that_becomes_holder_gets_a_new_deadline() {
+fn waiter_that_becomes_holder_keeps_its_deadline() {
+    let mut d = LeaderExpiry::new(3, drift(), at(1_000), [(id(2), None, TTL)]);
+    d.handle_wake(at(3_000), at(3_000));
+    assert!(d.renew(&id(2), at(3_000)));
+    d.handle_wake(at(12_000), at(12_000));
+    d.start(id(2), token(8), TTL, at(12_000));
+
+    let mut living = d.clone();
+    assert!(living.renew(&id(2), at(12_001)));
+    assert_eq!(living.deadline(&id(2)), Some(at(12_001) + SPAN));
+
+    assert_eq!(expired(&mut d, at(3_000) + SPAN - NS), []);
+    assert_eq!(d.take_expired(at(3_000) + SPAN, 9), [(id(2), token(8))]);
+}
+
+#[test]
+fn waiter_that_becomes_holder_during_its_expiry_is_expired_again_with_its_token() {
     let mut d = leader();
     d.start(id(2), None, TTL, at(1_000));
     assert_eq!(expired(&mut d, at(1_000) + SPAN), [id(1), id(2)]);
-    // The entry that expires lease 1 grants the name to the waiter, while an `Expire` for the waiter is on
-    // its way.
+
+    // A slow entry grants the name to the waiter, while an `Expire` for the waiter is on its way.
+    let granted = at(1_200) + SPAN;
     d.remove(&id(1));
-    d.start(id(2), token(8), TTL, at(12_000));
-    assert!(d.renew(&id(2), at(12_000)));
-    // That `Expire` has no effect on the holder.
-    d.retry_expiry(&[id(2)], at(12_000));
-    assert!(d.renew(&id(2), at(12_000)));
-    d.handle_wake(at(12_000) + SPAN, at(12_000) + SPAN);
-    assert_eq!(d.take_expired(at(12_000) + SPAN, 9), [(id(2), token(8))], "its expiry names the new token");
+    d.start(id(2), token(8), TTL, granted);
+    assert!(!d.renew(&id(2), granted));
+
+    let requested = d.next_wake().unwrap();
+    assert_eq!(d.handle_wake(requested, granted), TimerStatus::OnTime);
+    assert_eq!(d.take_expired(granted, 9), [(id(2), token(8))]);
 }
 
 #[test]

@@ -125,7 +125,15 @@ proptest! {
                     if model.deadlines.is_empty() {
                         model.last_wake = now;
                     }
-                    if model.deadlines.get(&id(n)).is_none_or(|deadline| token > deadline.token) {
+                    let old = model.deadlines.get(&id(n)).map(|deadline| (deadline.token, deadline.state));
+                    if let (Some((None, state)), Some(_)) = (old, token) {
+                        let is_expiring = state == DeadlineState::Expiring;
+                        let earliest = if is_expiring { model.count_delay_until(now) } else { 0 };
+                        let waiter = model.deadlines.get_mut(&id(n)).unwrap();
+                        waiter.token = token;
+                        waiter.at = waiter.at.max(earliest);
+                        waiter.state = if is_expiring { DeadlineState::NotRenewable } else { state };
+                    } else if old.is_none_or(|(old_token, _)| token > old_token) {
                         let span = ttl_ms * MS / 100 * 101;
                         let at = model.count_delay_until(now) + span;
                         let state = DeadlineState::Renewable;

@@ -5,7 +5,7 @@ use std::{pin::pin, time::Duration};
 use super::{Acquisition, Attempt, OnWait, SHORT_WAIT};
 use crate::{
     error::AcquireError,
-    lease::cancel_on_drop::CancelOnDrop,
+    lease::{cancel_on_drop::CancelOnDrop, renewer::WaiterHandle},
     rpc::{Call, QueueStatus},
     runtime::{self, Either},
     types::{LeaseId, Moment, floor_ms},
@@ -81,12 +81,25 @@ impl Acquisition {
                 }
                 Err(failure) => return Err(self.give_up(cancel, self.error_of(failure)).await),
             };
-            if !waiter.finish() {
-                // The lease was revoked, and may have been released already. A renewal must not hide that.
-                return Ok(Attempt::Retry);
-            }
             let counts_from_sent = may_count_from_sent && !runtime::is_ready(short_wait);
-            return self.accept_grant(grant, counts_from_sent.then_some(sent), cancel).await;
+            return self.accept_grant(grant, counts_from_sent.then_some(sent), cancel, Some(waiter)).await;
+        }
+    }
+
+    /// [Confirms](Self::confirm) a grant while the renewals of its waiter go on. The grant has given the waiter no new time, so the
+    /// retries of a renewal that is late already must not begin anew.
+    pub(super) async fn confirm_beside(
+        &self,
+        cancel: &CancelOnDrop,
+        waiter: Option<&WaiterHandle>,
+    ) -> Result<Option<Moment>, AcquireError> {
+        let mut confirmation = pin!(self.confirm(cancel));
+        let Some(waiter) = waiter else { return confirmation.await };
+        loop {
+            waiter.note_poll();
+            if let Ok(result) = runtime::timeout(GRANT_POLL, confirmation.as_mut()).await {
+                return result;
+            }
         }
     }
 }

@@ -93,9 +93,12 @@ impl Queued {
         }
         // As between two attempts of one request: after the clock went back, no ttl may count from the first copy (rule L1).
         answer.repeated |= self.may_have_effect || self.deadline.clock_went_back();
-        if let (Command::Release(release, _), Err(error)) = (&self.command, &answer.result) {
+        if let (Command::Release(release, exit_code), Err(error)) = (&self.command, &answer.result) {
             let name = release.name().map(tracing::field::display);
-            tracing::debug!(name, %error, "a lease was not released; it expires within its ttl");
+            tracing::debug!(name, %error, "the release of a lease was not confirmed");
+            if error.is_transient() && !answer.is_for_old_cluster {
+                release.context().repeat_in_background(Call::release(release.lease_id(), *exit_code));
+            }
         }
         // Before the caller goes on, and perhaps tries to acquire the name again.
         drop(self.command);

@@ -117,7 +117,11 @@ async fn run<Fut: Future>(
         Either::First(output) => lease.check().is_ok().then_some(output),
         Either::Second(_) => match runtime::select2(work.as_mut(), grace.as_mut()).await {
             Either::First(_) => None,
-            Either::Second(()) => return None,
+            Either::Second(()) => {
+                // The work is dropped before its end, so it may have left threads behind.
+                lease.expire_if_lost();
+                return None;
+            }
         },
     };
     drop(work);

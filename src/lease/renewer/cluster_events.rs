@@ -1,8 +1,9 @@
 //! What the renewer does when the cluster has revoked or ended a lease.
 
-use super::{Kept, Renewer, RenewerState, Subject};
+use super::{Renewer, RenewerState};
 use crate::{
     expiry::holder::LossReason,
+    lease::release_rule::{Standing, Trigger},
     state_machine::{self, EndReason, Event, LeaseTable, Revocation},
     types::LeaseId,
 };
@@ -45,19 +46,6 @@ impl Renewer {
             }
         }
     }
-
-    pub(in crate::lease) fn keeps_if_revoked(&self, id: &LeaseId) -> bool {
-        self.lock().entries.get(id).is_some_and(|entry| entry.kept() == Kept::IfRevoked)
-    }
-
-    /// From now on, a revocation doesn't release this lease.
-    pub(in crate::lease) fn keep_if_revoked(&self, id: &LeaseId) {
-        if let Some(entry) = self.lock().entries.get_mut(id)
-            && let Subject::Lease { kept: kept @ Kept::Never, .. } = &mut entry.subject
-        {
-            *kept = Kept::IfRevoked;
-        }
-    }
 }
 
 impl RenewerState {
@@ -65,7 +53,7 @@ impl RenewerState {
     pub(super) fn handle_revocation(&mut self, id: &LeaseId, revocation: &Revocation) {
         self.end(id, revocation.into());
         let Some(entry) = self.entries.get(id) else { return };
-        if entry.has_manual_release() || entry.kept() == Kept::IfRevoked {
+        if !entry.may_release(Trigger::Revocation, Standing::Revoked) {
             return;
         }
         let ttl = entry.ttl();

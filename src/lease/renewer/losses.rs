@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, convert::Infallible, sync::Arc};
 
 use tokio::sync::Notify;
 
-use super::{Kept, NextRenewal, RenewalEntry, Renewer, RenewerState, SLEEP_MAX, Subject};
+use super::{NextRenewal, RenewalEntry, Renewer, RenewerState, SLEEP_MAX, Subject};
 use crate::{
     expiry::holder::LossReason,
     lease::LeaseState,
@@ -48,7 +48,7 @@ fn warn(count: usize, examples: &[(Name, LossReason)]) {
 impl Losses {
     /// Call this when a lease may have ended, or gets no further renewal.
     pub(super) fn observe(&mut self, id: &LeaseId, entry: &mut RenewalEntry) {
-        if entry.kept() == Kept::ForWatchdog {
+        if entry.has_watchdog() {
             return self.observe_watchdog(id, entry);
         }
         let Subject::Lease { state, unreported: unreported @ Some(_), .. } = &mut entry.subject else {
@@ -86,7 +86,7 @@ impl Losses {
 
     /// Call this when an entry is removed. Otherwise many short leases with a long ttl would fill the memory.
     pub(super) fn forget(&mut self, id: &LeaseId, entry: &RenewalEntry) {
-        if let Subject::Lease { state, kept: Kept::ForWatchdog, .. } = &entry.subject
+        if let Subject::Lease { state, has_watchdog: true, .. } = &entry.subject
             && let Some(state) = state.upgrade()
         {
             self.deadlines.remove(&(state.last_deadline(), *id));

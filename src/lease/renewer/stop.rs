@@ -5,6 +5,7 @@
 //! | with a grace period | is recalled first, and stays valid until it is released; after the grace period it is left to expire |
 //! | with a watchdog | is not released; its watchdog keeps the file lock |
 //! | with a manual release | is not released; it ends by its ttl, or with the next start on this machine |
+//! | lost, with a lock delay | is not released, so that the delay begins |
 //! | any other | is released |
 //!
 //! The work under a lease that is left to expire may still run. So the file lock whose end would let a successor expire the lease at
@@ -15,10 +16,12 @@ use std::{
     time::Duration,
 };
 
-use super::{Renewer, RenewerState, Subject};
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+
+use super::{RenewalEntry, Renewer, RenewerState, Subject};
 use crate::{
     expiry::holder::LossReason,
-    lease::LeaseState,
+    lease::{LeaseState, release_rule::Trigger},
     rpc::Call,
     runtime::{self, KeptLock, Stopwatch, lock},
     state_machine::Outcome,
@@ -60,14 +63,6 @@ impl Renewer {
         lease.warn_of_watchdog();
     }
 
-    /// The grace period of a lease. Zero if it has none.
-    pub(in crate::lease) fn grace_period(&self, id: &LeaseId) -> Duration {
-        match self.lock().entries.get(id).map(|entry| &entry.subject) {
-            Some(Subject::Lease { grace_ms, .. }) => Duration::from_millis((*grace_ms).into()),
-            Some(Subject::Waiter(_)) | None => Duration::ZERO,
-        }
-    }
-
     /// Whether the leases with a grace period are recalled.
     pub(in crate::lease) fn is_recalling(&self) -> bool {
         *self.is_recalling.borrow()
@@ -85,10 +80,11 @@ impl Renewer {
         self.is_recalling.send_replace(true);
         let mut recalled: Vec<_> = (self.lock().entries.iter())
             .filter_map(|(id, entry)| match &entry.subject {
-                Subject::Lease { state, policy, grace_ms, .. } if policy.has_grace_period => {
-                    Some((*id, state.upgrade()?, Duration::from_millis((*grace_ms).into())))
+                Subject::Lease { state, policy, .. } => {
+                    let grace_period = policy.grace_period()?;
+                    Some((*id, state.upgrade()?, grace_period))
                 }
-                Subject::Lease { .. } | Subject::Waiter(_) => None,
+                Subject::Waiter(_) => None,
             })
             .collect();
         if recalled.is_empty() {
@@ -112,9 +108,14 @@ impl Renewer {
     /// Ends all leases, because the agent or client stops. Later grants are not accepted. Returns the calls that release the
     /// leases, and cancel the acquires. Leases with a grace period are left to expire.
     pub(crate) fn end_all(&self, reason: &LossReason) -> Vec<Call<Outcome>> {
+        let mut ids = Vec::new();
         let old = {
             let mut state = self.lock();
             for id in &state.ids() {
+                let is_releasable = |entry: &RenewalEntry| entry.may_release(Trigger::Stop, entry.standing());
+                if state.entries.get(id).is_some_and(is_releasable) && !state.requested.contains(id) {
+                    ids.push(*id);
+                }
                 state.end(id, reason.clone());
             }
 
@@ -136,15 +137,12 @@ impl Renewer {
         };
         self.flush_losses();
 
-        let mut ids: Vec<LeaseId> = old.to_release.iter().map(|(id, _)| *id).collect();
-        for (id, entry) in old.entries.iter() {
-            if let Some(lease) = entry.lease_with_grace_period() {
-                self.keep_lock(&lease);
-            } else if !entry.has_manual_release() && !old.requested.contains(id) {
-                ids.push(*id);
-            }
+        for lease in old.entries.iter().filter_map(|(_, entry)| entry.lease_with_grace_period()) {
+            self.keep_lock(&lease);
         }
-        let releases = ids.into_iter().map(|id| Call::release(id, None));
+
+        let revoked = old.to_release.iter().map(|(id, _)| *id);
+        let releases = revoked.chain(ids).map(|id| Call::release(id, None));
         releases.chain(old.requested.into_iter().map(Call::cancel)).collect()
     }
 
@@ -152,5 +150,28 @@ impl Renewer {
     pub(crate) fn resume(&self) {
         self.lock().is_stopped = false;
         self.is_recalling.send_replace(false);
+    }
+}
+
+/// Waits for the calls of [`Renewer::end_all`]. Each future returns whether the cluster has confirmed its call. Warns of the others,
+/// also if the stop runs out of time and drops this future.
+pub(crate) async fn release_at_stop(calls: impl Iterator<Item = impl Future<Output = bool>>) {
+    struct Unconfirmed(usize);
+
+    impl Drop for Unconfirmed {
+        fn drop(&mut self) {
+            if self.0 > 0 {
+                tracing::warn!(
+                    count = self.0,
+                    "leases or waiters are left to expire, because no majority has confirmed their release before the stop"
+                );
+            }
+        }
+    }
+
+    let mut calls: FuturesUnordered<_> = calls.collect();
+    let mut unconfirmed = Unconfirmed(calls.len());
+    while let Some(is_confirmed) = calls.next().await {
+        unconfirmed.0 -= usize::from(is_confirmed);
     }
 }

@@ -269,7 +269,7 @@ async fn hold(context: &WorkerContext, lease: Arc<Lease>, recall: CancellationTo
     let ended = now(context);
 
     // The program releases such a lease when its work has ended.
-    let is_kept = !is_overdue && lease.is_revoked() && cluster.context.renewer.keeps_if_revoked(&lease.id());
+    let is_kept = !is_overdue && lease.is_revoked() && lease.is_kept_if_revoked();
     if !is_kept && let Err(error) = lease.release_shared().await {
         tracing::debug!(%error, "a shard was not released; it expires within its ttl");
     }

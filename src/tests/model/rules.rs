@@ -129,8 +129,11 @@ impl ModelState {
         for event in events {
             match event {
                 Event::Queued { lease_id, .. } => self.start_lease_id((*lease_id).into()),
-                Event::Granted { lease_id, token, .. } => {
-                    self.start_lease_id((*lease_id).into());
+                Event::Granted { lease_id, token, from_queue, .. } => {
+                    // A waiter's time counts from its request or its last renewal, also after the grant.
+                    if !from_queue {
+                        self.start_lease_id((*lease_id).into());
+                    }
                     has_grant = true;
                     if Some(*token) <= last_token {
                         self.violate(Rule::TokensIncrease);

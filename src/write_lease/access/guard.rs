@@ -35,8 +35,8 @@ use crate::{
 /// inside `block_on`. Otherwise the guard is lost, and the error names the runtime.
 ///
 /// *Dropping* a guard ends it at once, and releases the lease in the background, best effort; [`close`](Self::close)
-/// waits for the release. A lost guard isn't released: its lease expires. A guard is not `Clone`, so one owner
-/// decides when it ends.
+/// waits for the release. A *lost* guard of [`WriteLease::Raft`] is released in the background, too, so drop it as soon as its work
+/// has stopped. The lost lease of any other provider expires. A guard is not `Clone`, so one owner decides when it ends.
 ///
 /// No clock protects a write if the process pauses between `check` and the write. Pass the [`token`](Self::token) to
 /// the resource, and let a [`Fence`](crate::Fence) there reject smaller ones. Send it before your first read, too. For a
@@ -44,18 +44,16 @@ use crate::{
 #[must_use = "dropping the guard releases the lease"]
 pub struct WriteGuard {
     state: Arc<GuardState>,
-    _kept: Option<Box<KeptForWatchdog>>,
-}
-
-/// Dropping either of these could free the name. So they live as long as a guard with a watchdog, whatever becomes of its task.
-pub(super) struct KeptForWatchdog {
-    pub(super) _lease: Option<Arc<Lease>>,
-    pub(super) _provider: Arc<WriteLease>,
+    /// The lease of a Raft guard. Its drop releases it even if it is lost, which must not happen before the program's work has ended.
+    _lease: Option<Arc<Lease>>,
+    /// Dropping the provider could free the name. So with a watchdog it lives as long as the guard, whatever becomes of the task.
+    _provider: Option<Arc<WriteLease>>,
 }
 
 impl WriteGuard {
-    pub(super) fn new(state: Arc<GuardState>, kept: Option<Box<KeptForWatchdog>>) -> Self {
-        Self { state, _kept: kept }
+    pub(super) fn new(state: Arc<GuardState>, lease: Option<Arc<Lease>>, provider: &Arc<WriteLease>) -> Self {
+        let provider = if state.lease_state.has_watchdog() { Some(provider.clone()) } else { None };
+        Self { state, _lease: lease, _provider: provider }
     }
 
     /// The heartbeat task notices, and releases the lease.

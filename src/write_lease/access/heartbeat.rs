@@ -10,7 +10,8 @@
 //! A write guard over Raft is an ordinary lease, which its agent renews. Rejected: heartbeats by the date in the guard, as for
 //! other providers. That would make a wall clock part of the argument.
 //!
-//! A lost guard is not released, because a late release could hit the next holder. The provider's own expiry ends it.
+//! This task releases no lost guard. At another provider, a late release could hit the next holder, so the provider's own expiry
+//! ends it. A lost Raft lease is released when the program drops its guard (`src/lease/release_rule.rs`).
 //!
 //! For a provider of this library, the task runs on the library's thread. Like the `Renewer`, it then sends no heartbeats
 //! while the program's runtime hangs. Any other provider may block, or use connections that belong to the program's
@@ -159,15 +160,10 @@ impl HeartbeatTask {
             // A lost lease is not released. The provider may have granted it to another writer, and might release that one.
             Either::First(reason) => {
                 done.send_replace(true);
-                match backing {
-                    _ if has_watchdog => {}
-                    // The agent or client warns of the loss. Dropping a revoked lease releases it, so that must wait for the work.
-                    Backing::Agent(_kept) if guard.grace_period.is_some() => guard.dropped.cancelled().await,
-                    Backing::Agent(_) => {}
-                    Backing::Provider(_) => {
-                        drop(lease);
-                        report_loss(guard.loss(reason)).await;
-                    }
+                // An agent, a client and a watchdog warn of the loss themselves.
+                if matches!(backing, Backing::Provider(_)) && !has_watchdog {
+                    drop(lease);
+                    report_loss(guard.loss(reason)).await;
                 }
                 return;
             }

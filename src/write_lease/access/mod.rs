@@ -65,7 +65,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::guard::WriteGuard;
 use self::{
-    guard::{GuardState, KeptForWatchdog},
+    guard::GuardState,
     heartbeat::{Backing, HeartbeatTask, TaskRuntime, release},
 };
 use crate::{
@@ -475,11 +475,7 @@ impl WriteAttempt<'_> {
     fn finish(self, granted: Granted) -> Result<WriteGuard> {
         let Self { acquiring, lease, runtime, grace_period } = self;
         let Granted { lease_state, token, backing } = granted;
-        let kept = if lease_state.has_watchdog() {
-            Some(Box::new(KeptForWatchdog { _lease: backing.lease(), _provider: lease.clone() }))
-        } else {
-            None
-        };
+        let raft_lease = backing.lease();
 
         let (done, is_done) = watch::channel(false);
         let guard =
@@ -496,7 +492,7 @@ impl WriteAttempt<'_> {
             guard.end(LossReason::AccessClosed);
         }
         HeartbeatTask { lease: lease.clone(), guard: guard.clone(), backing }.spawn(runtime, done);
-        let guard = WriteGuard::new(guard, kept);
+        let guard = WriteGuard::new(guard, raft_lease, lease);
         if closed { Err(AccessError::Closed.into()) } else { Ok(guard) }
     }
 }

@@ -144,7 +144,11 @@ impl Request {
         if let Some(caller) = &self.note.caller {
             request = request.program(&format!("{}/{caller}", client.node()));
         }
-        if wait { request.acquire().await } else { request.try_acquire().await }
+        let lease = if wait { request.acquire().await } else { request.try_acquire().await }?;
+
+        // The coding agent works on until it is told of a loss, so dropping a lost claim must not free its files.
+        lease.expire_if_lost();
+        Ok(lease)
     }
 
     fn claim(&self, targets: Vec<Target>, leases: Vec<Lease>) -> Claim {

@@ -198,6 +198,8 @@ async fn run_and_release(
     signals: &mut Signals,
     reporter: &Reporter,
 ) -> Result<Exit, CliError> {
+    // The command may have started work that `run` can't end, such as a container. After a loss, that work gets the rest of the ttl.
+    lease.expire_if_lost();
     reporter.acquired(client, &lease);
     let Outcome { exit_code, survivors, typed } =
         supervisor::supervise(client, &lease, nesting, args, signals, reporter).await;

@@ -56,10 +56,16 @@ pub(crate) struct Lease {
 
 impl Drop for Lease {
     fn drop(&mut self) {
+        let Ok(shared) = self.shared.get() else { return };
+        if !*self.is_accepted.get_mut() || shared.is_given_up.load(Ordering::Acquire) {
+            return;
+        }
+
         // Python drops it in a garbage collection or at its exit, while the database may still be open. Dropping the library's
-        // lease would disarm the watchdog, and free the name.
-        if self.has_watchdog && *self.is_accepted.get_mut() && !self.is_given_up() {
-            mem::forget(self.shared.get().cloned());
+        // lease would free the name of a lost lease, and disarm a watchdog.
+        shared.lease().expire_if_lost();
+        if self.has_watchdog {
+            mem::forget(shared.clone());
         }
     }
 }
@@ -73,6 +79,8 @@ struct Shared {
     is_given_up: AtomicBool,
     /// Whether a `with` block has begun. Then a revocation doesn't release the lease.
     has_block: AtomicBool,
+    /// Whether the log has said that a close leaves it to expire.
+    is_left_to_expire: AtomicBool,
     /// Set when the lease is stopped.
     stopped: SetOnce<()>,
     /// Set when its release has ended.
@@ -120,7 +128,24 @@ impl Shared {
 
     fn leave_to_expire_if_closing(&self) {
         if self.connection.is_closing() && self.stop() {
-            self.lease().leave_to_expire();
+            self.leave_to_expire("a thread has read its token or entered a block of it during the close");
+        }
+    }
+
+    /// Keeps the name for work that may outlast a close, and says why the next holder has to wait.
+    fn leave_to_expire(&self, cause: &str) {
+        let lease = self.lease();
+        let keeps_name = lease.check().is_ok() || self.is_revoked_in_block();
+        lease.leave_to_expire();
+
+        if keeps_name && !self.is_left_to_expire.swap(true, Ordering::AcqRel) {
+            tracing::warn!(
+                target: "leasehold",
+                "the lease on {:?} is left to expire, because {cause}, so the next holder waits for up to {:?}; end the work \
+                 under a lease before you close its agent or client",
+                lease.name(),
+                lease.ttl()
+            );
         }
     }
 
@@ -158,7 +183,11 @@ impl InUse {
             }
         })
         .await;
-        self.0.iter().for_each(|shared| shared.lease().leave_to_expire());
+
+        let cause = format!(
+            "another thread or task has used it, and has not released it within {GRACE_PERIOD:?} of the close"
+        );
+        self.0.iter().for_each(|shared| shared.leave_to_expire(&cause));
     }
 }
 
@@ -187,6 +216,7 @@ impl Lease {
                 transfer: tokio::sync::Mutex::default(),
                 is_given_up: AtomicBool::new(false),
                 has_block: AtomicBool::new(false),
+                is_left_to_expire: AtomicBool::new(false),
                 stopped: SetOnce::new(),
                 released: SetOnce::new(),
                 shard,
@@ -233,6 +263,16 @@ impl Lease {
         if shared.is_revoked_in_block() { self.check(py) } else { Ok(()) }
     }
 
+    /// Stops the lease if its agent or client is closing, so that each check fails. Returns whether it is closing.
+    fn stop_if_closing(&self) -> bool {
+        let Ok(shared) = self.shared.get() else { return false };
+        let is_closing = shared.connection.is_closing();
+        if is_closing {
+            shared.stop();
+        }
+        is_closing
+    }
+
     /// For a new user of the lease, whom a close may have missed.
     fn leave_to_expire_if_closing(&self) {
         if let Ok(shared) = self.shared.get() {
@@ -240,9 +280,11 @@ impl Lease {
         }
     }
 
-    /// Ends a lease whose block will never end. That block closes no database either, so a watchdog stays armed.
+    /// Ends a lease whose block will never end. That block closes no database either, so a watchdog stays armed, and a lost lease
+    /// is left to expire.
     pub(crate) fn abandon(&self, py: Python<'_>) -> PyResult<()> {
         if !self.has_watchdog {
+            self.shared(py)?.lease().expire_if_lost();
             return self.release(py, FAILED).map(drop);
         }
         self.shared(py)?.lease().leave_to_expire();

@@ -11,7 +11,6 @@ use std::{
     mem,
     sync::{Condvar, Mutex, PoisonError},
     thread,
-    time::Duration,
 };
 
 use leasehold::diagnostics::SettingNames;
@@ -23,12 +22,13 @@ use tracing::{
     span::{Attributes, Id, Record},
 };
 
-use crate::process::{Process, lock};
+use crate::{
+    handle::duration,
+    process::{Process, lock},
+};
 
 /// The number of messages that wait for Python.
 const MESSAGES_MAX: usize = 1_000;
-/// How long a process that ends waits for the handlers.
-const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The level and the text of a log message.
 type Message = (&'static str, String);
@@ -100,13 +100,16 @@ pub(crate) fn print_warnings(py: Python<'_>) -> PyResult<()> {
     Ok(())
 }
 
-/// Waits until Python has handled all messages, at most for [`FLUSH_TIMEOUT`].
+/// Waits until Python has handled all messages, at most for this many seconds. Returns whether it has.
 #[pyfunction]
-pub(crate) fn flush_messages(py: Python<'_>) -> PyResult<()> {
+pub(crate) fn flush_messages(py: Python<'_>, seconds: f64) -> PyResult<bool> {
     let Messages { queue, changed } = Process::current(py)?.messages;
+    let timeout = duration(seconds)?;
     let is_busy = |queue: &mut Queue| queue.is_in_handler || !queue.messages.is_empty();
-    py.detach(|| drop(changed.wait_timeout_while(lock(queue), FLUSH_TIMEOUT, is_busy)));
-    Ok(())
+    Ok(py.detach(|| {
+        let waited = changed.wait_timeout_while(lock(queue), timeout, is_busy);
+        waited.is_ok_and(|(_, result)| !result.timed_out())
+    }))
 }
 
 thread_local! {

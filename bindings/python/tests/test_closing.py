@@ -18,6 +18,7 @@ from leasehold import Client
 from leasehold.testing import TestCluster
 
 Run = Callable[..., Program]
+GEVENT = "from gevent import monkey; monkey.patch_all()\n"
 
 DAEMON_THREADS = f"""
 client, working = leasehold.connect(addresses), threading.Semaphore(0)
@@ -82,8 +83,81 @@ def test_lease_of_a_greenlet_is_left_to_expire(client: Client, name: str, run: R
         works.wait()
         client.lock(name + "/own", ttl={LONG}).acquire().check()
     """
-    assert run(code, "from gevent import monkey; monkey.patch_all()\n").end() == (0, "")
+    code, errors = run(code, GEVENT).end()
+    assert code == 0 and len(errors.splitlines()) == 1
+    assert f'"{name}/greenlet" is left to expire, because another thread or task has used it' in errors
     assert held(client, name) == {"greenlet"}
+
+
+WRITER = f"""
+client, holds = leasehold.connect(addresses), threading.Event()
+def in_new_thread(call):
+    thread = threading.Thread(target=call, daemon=True)
+    thread.start()
+    thread.join()
+def request(lease):
+    with contextlib.suppress(leasehold.LeaseLost):
+        {{request}}
+def write():
+    with contextlib.suppress(leasehold.LeaseLost), client.lock(name, ttl={LONG}) as lease:
+        holds.set()
+        lease.lost.wait()
+        in_new_thread(lambda: request(lease))
+threading.Thread(target=write, daemon=True).start()
+holds.wait()
+"""
+ASYNC_WRITER = f"""
+client = leasehold.connect(addresses)
+async def write(holds):
+    with contextlib.suppress(leasehold.LeaseLost):
+        async with client.lock(name, ttl={LONG}) as lease:
+            holds.set()
+            try:
+                await asyncio.Event().wait()
+            finally:
+                assert not await asyncio.to_thread(lease.owned)
+async def main():
+    writer = asyncio.create_task(write(holds := asyncio.Event()))
+    await holds.wait()
+    await client.aclose()
+    await writer
+asyncio.run(main())
+"""
+FAILING_CHECKS = (
+    "assert not (lease.owned() or lease.remaining) and lease.lost.is_set() and lease.lost.wait(0); lease.check()"
+)
+
+
+@pytest.mark.parametrize(
+    ("first", "code"),
+    [
+        ("", WRITER.format(request=FAILING_CHECKS)),
+        ("", WRITER.format(request="lease.extend()") + "client.close()"),
+        (GEVENT, WRITER.format(request=FAILING_CHECKS)),
+        ("", ASYNC_WRITER),
+    ],
+    ids=["exit", "close", "gevent", "asyncio"],
+)
+def test_request_whose_check_fails_during_the_close_costs_no_handover(
+    client: Client, name: str, run: Run, first: str, code: str
+) -> None:
+    def is_handed_over() -> bool:
+        exit_code, errors = run(f"import contextlib\nname += '/{time.monotonic()}'\n{code}", first).end()
+
+        # On a busy machine, the writer can miss its second.
+        assert exit_code == 0 and (not errors or "has not released it within" in errors), errors
+        return not errors
+
+    attempts = []
+    wait_until(lambda: attempts.append(None) or is_handed_over())
+    assert len(held(client, name)) == len(attempts) - 1
+
+
+@pytest.mark.parametrize("use", ["lease.owned() or lease.token", "with lease: pass"])
+def test_request_that_may_work_without_a_check_keeps_the_name(client: Client, name: str, run: Run, use: str) -> None:
+    code, errors = run("import contextlib\n" + WRITER.format(request=use)).end()
+    assert code == 0 and errors.count("is left to expire, because") == 1
+    assert client.holder(name) is not None
 
 
 def test_close_spares_the_blocks_of_other_threads_and_tasks(client: Client, other: Client, name: str) -> None:

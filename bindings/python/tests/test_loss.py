@@ -6,10 +6,11 @@ import asyncio
 import os
 import signal
 import threading
+import weakref
 
 import leasehold
 import pytest
-from conftest import LONG, PATIENCE, Agents, connect, revoke
+from conftest import LONG, PATIENCE, Agents, connect, revoke, wait_until
 from leasehold import Client, Lease
 from leasehold.testing import TestCluster
 
@@ -181,3 +182,33 @@ def test_only_the_first_release_reports_the_loss(client: Client, other: Client, 
         released.release()
         asyncio.run(released.arelease())
         assert released.lost.reason.reason == "revoked"
+
+
+def test_only_the_program_frees_a_name_that_it_has_lost_in_an_outage(leasehold_cluster: TestCluster) -> None:
+    client = leasehold_cluster.client()
+    released, in_block, abandoned, collected = (
+        client.lock(name, ttl=8).acquire() for name in ("released", "block", "abandoned", "collected")
+    )
+    for index in range(3):
+        leasehold_cluster.kill(index)
+
+    with pytest.raises(leasehold.LeaseLost), in_block:
+        collected.lost.wait()
+    with pytest.raises(leasehold.LeaseLost):
+        released.release()
+    with pytest.raises(leasehold.LeaseLost), abandoned:
+        pass
+    reference = weakref.ref(collected)
+    del collected
+    wait_until(lambda: reference() is None)
+
+    for index in range(3):
+        leasehold_cluster.restart(index)
+    ends = {}
+    with leasehold_cluster.agent(0).watch("", prefix=True, since=0) as changes:
+        for change in changes:
+            if change.kind == "ended":
+                ends[change.name] = change.reason
+            if len(ends) == 4:
+                break
+    assert ends == {"released": "released", "block": "released", "abandoned": "expired", "collected": "expired"}

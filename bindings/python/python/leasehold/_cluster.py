@@ -403,12 +403,15 @@ class Cluster:
         until the write or the process has ended.
 
         A lease that is in use is lost at once, so `check` fails and `lost` is set. It is released only if that work
-        gives it up within a second. Otherwise it is left to expire, and the data directory stays locked until the
-        lease expires or the process exits. A lease is in use:
+        gives it up within a second. Otherwise it is left to expire, with a warning in the log, and the data directory
+        stays locked until the lease expires or the process exits. A lease is in use:
 
         - while it is in a `with` block of another running thread, greenlet or task;
         - after a daemon thread or a greenlet that still runs has acquired it, checked it or read its token;
         - at the exit, also after any other thread that still runs has done so.
+
+        A thread whose first check fails during the close doesn't count. But if a new thread reads the token or enters
+        a block then, the lease is left to expire. So let each request call `check` before it reads the token.
 
         A lease with a watchdog is lost, but never released: give it up, or this process is killed.
 

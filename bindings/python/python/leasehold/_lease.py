@@ -70,12 +70,12 @@ class Lease:
     @property
     def remaining(self) -> float:
         """How long the lease is still valid without another renewal, in seconds. Zero if it has ended."""
-        self._users.add_current_thread()
+        self._users.add_checking_thread()
         return self._native.remaining()
 
     def check(self) -> None:
         """Raises `LeaseLost` if the lease has ended. Takes about a microsecond, so call it before each write."""
-        self._users.add_current_thread()
+        self._users.add_checking_thread()
         self._native.check()
 
     def owned(self) -> bool:
@@ -93,12 +93,12 @@ class Lease:
 
     def extend(self) -> None:
         """Renews the lease now, so that it is valid for another ttl. Only necessary with `renew=False`."""
-        self._users.add_current_thread()
+        self._users.add_checking_thread()
         _events.wait(self._native.renew())
 
     async def aextend(self) -> None:
         """`extend` for asyncio."""
-        self._users.add_current_thread()
+        self._users.add_checking_thread()
         await _events.result(self._native.renew())
 
     def release(self, exit_code: int = 0) -> None:
@@ -107,8 +107,9 @@ class Lease:
         `exit_code` is the result of a job that runs once per period: 0 means success. A shard has failed with any
         other code.
 
-        Raises `LeaseLost` if the lease was lost before, and `UnknownEffect` if the cluster did not answer. Then the
-        name is free after the ttl at the latest. Releasing a lease again does nothing.
+        Raises `LeaseLost` if the lease was lost before, and `UnknownEffect` if the cluster did not answer. In both
+        cases the release goes on in the background, so the name is free as soon as the cluster has a quorum. A lost
+        lease with a lock delay expires instead. Releasing a lease again does nothing.
 
         If the call is interrupted or cancelled, the release finishes in the background.
         """
@@ -280,7 +281,7 @@ class Lost:
     @property
     def reason(self) -> LeaseLost | None:
         """Why the lease has ended, or `None`."""
-        self._users.add_current_thread()
+        self._users.add_checking_thread()
         try:
             self._native.check()
         except LeaseLost as lost:
@@ -291,7 +292,7 @@ class Lost:
         """Waits until the lease has ended, at most `timeout` seconds. Returns whether it has ended."""
         # Without a timeout, the thread does nothing more under the lease.
         if timeout is not None:
-            self._users.add_current_thread()
+            self._users.add_checking_thread()
         try:
             _events.wait(self._native.lost(), timeout_seconds(timeout))
         except (LeaseLost, TimeoutError):

@@ -6,6 +6,9 @@ stays held until that user gives the lease up, or until it expires. `src/lease.r
 
 A user can come at any moment. The closing thread first marks the agent or client, and then reads the users. A new user
 first adds itself, and then reads the mark. So at least one of them sees the other.
+
+A new thread that only asks whether the lease is valid gets "no" during a close. That thread does no work under the
+lease, so it is no user. A server with a thread for each request can thus hand its lease over while requests arrive.
 """
 
 from __future__ import annotations
@@ -21,7 +24,7 @@ _PRUNE_AT_MIN = 64
 
 
 class LeaseUsers:
-    """A thread or greenlet uses a lease if it has acquired it, has read its token, or has asked whether it is valid."""
+    """A thread or greenlet uses a lease if it has acquired it, has read its token, or was told that it is valid."""
 
     def __init__(self, handle: _native.Handle, lease: _native.Lease) -> None:
         self._handle = handle
@@ -40,10 +43,23 @@ class LeaseUsers:
         self._lease.accept()
 
     def add_current_thread(self) -> None:
-        if (thread := weakref.ref(current_thread())) in self._threads:
+        """For a thread that may work under the lease without a check, as after it has read the token."""
+        if (thread := weakref.ref(current_thread())) not in self._threads:
+            self._add(thread)
+            self._lease.leave_to_expire_if_closing()
+
+    def add_checking_thread(self) -> None:
+        """For a thread that is about to ask whether the lease is valid."""
+        if (thread := weakref.ref(current_thread())) in self._threads or self._lease.stop_if_closing():
             return
+        self._add(thread)
+
+        # The close may have begun in between, and have missed this thread.
+        if self._lease.stop_if_closing():
+            self._threads.discard(thread)
+
+    def _add(self, thread: weakref.ref[Any]) -> None:
         self._threads.add(thread)
-        self._lease.leave_to_expire_if_closing()
         if len(self._threads) >= self._prune_at:
             self._threads -= {each for each in self._threads.copy() if each() is None}
             self._prune_at = max(2 * len(self._threads), _PRUNE_AT_MIN)

@@ -7,12 +7,17 @@ handlers. Meanwhile the native half keeps the latest messages, and counts the ot
 from __future__ import annotations
 
 import logging
+import sys
+import time
 import traceback
 from functools import partial
 
 from . import _greenlets, _native
 
 _logger = logging.getLogger("leasehold")
+
+_FLUSH_SECONDS = 1.0
+"""How long a process that ends waits for the handlers."""
 
 
 def forward_messages() -> None:
@@ -36,8 +41,14 @@ def _log(level: str, text: str) -> None:
         traceback.print_exc()
 
 
-def flush() -> None:
-    """Waits a moment until the handlers have got all messages."""
-    # Under gevent they run in this very thread.
+def flush(*, may_switch: bool) -> None:
+    """Waits a moment until the handlers have got all messages. `may_switch` lets other greenlets run meanwhile."""
     if not _greenlets.has_main_hub():
-        _native.flush_messages()
+        _native.flush_messages(_FLUSH_SECONDS)
+        return
+
+    # Under gevent the handlers run in a greenlet of this very thread.
+    if may_switch and _greenlets.waiting_hub() is not None:
+        deadline = time.monotonic() + _FLUSH_SECONDS
+        while not _native.flush_messages(0) and time.monotonic() < deadline:
+            sys.modules["gevent"].sleep(0.005)

@@ -10,7 +10,7 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 
-from . import _forks, _log, _native
+from . import _events, _forks, _log, _native
 from ._file_calls import outside_loop
 from ._lease_users import begin_close
 
@@ -52,15 +52,21 @@ def _close_all() -> None:
     # A forked child inherits the functions of `atexit`.
     _forks.notice()
     if _closes_at_exit:
+        in_use = begin_close(None)
+        close = _native.close_all(in_use)
         try:
-            _native.close_all(begin_close(None)).wait(_CLOSE_SECONDS)
+            # Greenlets stand still at the exit. But a greenlet with a lease must run, so that it can give the lease up.
+            if in_use:
+                _events.wait(close, _CLOSE_SECONDS)
+            else:
+                close.wait(_CLOSE_SECONDS)
         except TimeoutError:
             logging.getLogger("leasehold").warning(
                 "an agent or client has not stopped within %g seconds, so this process ends without it, and its "
                 "leases expire; check the disk and the network",
                 _CLOSE_SECONDS,
             )
-        _log.flush()
+        _log.flush(may_switch=bool(in_use))
 
 
 @outside_loop

@@ -82,12 +82,12 @@ class Recalled:
 
     def is_set(self) -> bool:
         """Whether the shard is recalled, or its lease has ended."""
-        self._users.add_current_thread()
+        self._users.add_checking_thread()
         return self._native.is_recalled()
 
     def wait(self, timeout: Duration | None = None) -> bool:
         """Waits for the recall, at most `timeout` seconds. Returns whether it has come."""
-        self._users.add_current_thread()
+        self._users.add_checking_thread()
         with suppress(LeaseLost, TimeoutError):
             wait(self._native.recalled(), timeout_seconds(timeout))
         return self.is_set()

@@ -3,7 +3,7 @@
 /// Asking for a lease, and reports on who holds one.
 pub mod leases {
     pub use crate::{
-        lease::{LeaseRequest, Released, Transferred},
+        lease::{LeaseRequest, Released, Transferred, Waiters},
         state_machine::{
             HolderInfo, LockDelayInfo, NameReport, NewHolder, Revocation, RunInfo, TransferTo, WaiterInfo,
         },

@@ -23,7 +23,7 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    Lease,
+    Lease, Waiters,
     acquisition::{Acquisition, OnWait},
     cancel_on_drop::OpenCancels,
     cluster::HeartbeatRecorder,
@@ -34,7 +34,7 @@ use super::{
     renewer::{RenewalPolicy, Renewer},
     requested_names::RequestedNames,
     requester::Requester,
-    state::{LeaseState, watchdog_timer},
+    state::{LeaseState, Watchdogs, watchdog_timer},
     time_limit::TimeLimit,
 };
 use crate::{
@@ -45,7 +45,7 @@ use crate::{
     types::{
         AgentName, Mode, Moment, Name, NameError, NameSet, ceil_ms, floor_ms,
         limits::{LOCK_DELAY_MAX, METADATA_BYTES_MAX, PERIOD_MAX, TTL_MAX},
-        look_alike,
+        look_alike, text,
     },
 };
 
@@ -62,6 +62,7 @@ use crate::{
 /// | [`manual_release`](Self::manual_release) | automatic | leaves the release to the caller |
 /// | [`grace_period`](Self::grace_period) | none | how long a stop of the agent or client waits for the work |
 /// | [`watchdog`](Self::watchdog) | none | kills this process before anybody else gets a lease that it still has |
+/// | [`yield_to`](Self::yield_to) | nobody | the waiters that recall the lease |
 /// | [`mode`](Self::mode) | exclusive | whether other leases on the name can exist at the same time |
 /// | [`lock_delay`](Self::lock_delay) | none | how long the name stays reserved after an expiry |
 /// | [`once_per`](Self::once_per) | any time | runs a job once per period, on one of many hosts |
@@ -81,6 +82,7 @@ pub struct LeaseRequest {
     policy: RenewalPolicy,
     is_guard: bool,
     has_watchdog: bool,
+    yield_to: Option<Waiters>,
     mode: Mode,
     lock_delay: Duration,
     period: Option<Duration>,
@@ -101,6 +103,7 @@ impl LeaseRequest {
             policy: RenewalPolicy::DEFAULT,
             is_guard: false,
             has_watchdog: false,
+            yield_to: None,
             mode: Mode::Exclusive,
             lock_delay: Duration::ZERO,
             period: None,
@@ -228,7 +231,10 @@ impl LeaseRequest {
     /// # Hazards
     ///
     /// - The kill also ends an embedded agent and all other work of the process, so let a supervisor restart it. A stop in a debugger
-    ///   leads to the kill, and so does a fault in a test with real agents. In a simulation, only the simulated process crashes.
+    ///   leads to the kill, and so does a fault in a test with real agents. The end of a
+    ///   [`TestCluster`](crate::test_cluster::TestCluster) disarms its leases. In a simulation, only the simulated process crashes.
+    /// - The lease survives a shorter outage than without a watchdog: 47 % of its ttl instead of two thirds. A suspend of the machine
+    ///   that outlasts the lease kills the process when the machine wakes up.
     /// - The kill stops neither a child process nor a request that is on its way to another machine.
     /// - A large process takes time to die, so the next holder should retry the resource's file lock for a moment. A process
     ///   that cgroup v1 has frozen never runs again, but keeps its file locks until it is thawed.
@@ -236,6 +242,38 @@ impl LeaseRequest {
     ///   [split brain](crate::guide::guarantees#split-brain), such as a paused virtual machine.
     pub fn watchdog(mut self) -> Self {
         self.has_watchdog = true;
+        self
+    }
+
+    /// Lets these waiters [recall](Lease::recalled) the lease, after its [shortest holding time](Waiters::after). The holder then
+    /// closes the resource, and releases or drops the lease. That gives the name to the waiter, or to the first waiter if the chosen
+    /// one has gone.
+    ///
+    /// A yield is only a request. The lease stays valid and is renewed, no grace period begins, and no watchdog kills. So a holder
+    /// that ignores the recall keeps the lease. The recall stays, also if the waiter leaves the queue.
+    ///
+    /// ```no_run
+    /// # struct Database;
+    /// # impl Database { fn open() -> Self { Self } fn write_one_batch(&self) {} }
+    /// # async fn example(agent: leasehold::Agent) -> leasehold::Result<()> {
+    /// use leasehold::leases::Waiters;
+    ///
+    /// loop {
+    ///     let lease = agent.lease("orders.db").yield_to(Waiters::any()).acquire().await?;
+    ///     let database = Database::open();
+    ///     while !lease.is_recalled() {
+    ///         database.write_one_batch();
+    ///     }
+    ///     drop(database);
+    ///     lease.release().await?;
+    /// }
+    /// # }
+    /// ```
+    ///
+    /// Only a waiter in the queue recalls, so `try_acquire` doesn't. The holder needs the permission to read its name. The acquire fails
+    /// with [`AcquireError::Refused`] for a set, and with [`once_per`](Self::once_per).
+    pub fn yield_to(mut self, waiters: Waiters) -> Self {
+        self.yield_to = Some(waiters);
         self
     }
 
@@ -399,12 +437,15 @@ impl LeaseRequest {
 
     fn validate(self, wait: bool) -> Result<Acquisition, AcquireError> {
         let (name, set) = self.names.check()?;
-        let program = self.program.transpose()?;
+        let program = self.program.clone().transpose()?;
         look_alike::log_warning(name.as_str());
         let others = set.iter().flat_map(NameSet::members).skip(1);
         others.for_each(|member| look_alike::log_warning(member.name.as_str()));
         if let Some(set) = &set {
             set.check_options(self.mode, !self.lock_delay.is_zero(), self.period.is_some())?;
+        }
+        if self.yield_to.is_some() {
+            check_yield(&name, set.as_ref(), self.period, self.is_guard)?;
         }
         let timing = self.context.requester.timing();
         let ttl = self.ttl.unwrap_or(timing.ttl);
@@ -449,6 +490,7 @@ impl LeaseRequest {
             policy: self.policy,
             is_guard: self.is_guard,
             kill_timer,
+            yield_to: self.yield_to,
             mode: self.mode,
             lock_delay_ms,
             period_ms: self.period.map_or(0, ceil_ms),
@@ -463,6 +505,28 @@ impl LeaseRequest {
     }
 }
 
+/// Refuses the requests whose lease could never yield.
+fn check_yield(
+    name: &Name,
+    set: Option<&NameSet>,
+    period: Option<Duration>,
+    is_guard: bool,
+) -> Result<(), AcquireError> {
+    let cause = if set.is_some_and(|set| !set.is_any()) {
+        text!["a lease on a set can't yield, because it can't be transferred to a waiter"]
+            .help("take a lease on one name")
+    } else if period.is_some() {
+        text!["a job that runs once per period can't yield, because its waiters wait for its result"]
+            .help("let the job run to its end")
+    } else if is_guard {
+        text!["a LeaseGuard can't yield, because nothing could tell it of a waiter"]
+            .help("give the RaftLease to Access::read_write as WriteLease::Raft")
+    } else {
+        return Ok(());
+    };
+    Err(AcquireError::Refused { name: name.clone(), detail: cause.to_string() })
+}
+
 /// The parts of an agent or client that all its leases share. Each lease has one pointer to it.
 pub(crate) struct LeaseContext {
     pub(crate) requester: Arc<dyn Requester>,
@@ -471,6 +535,8 @@ pub(crate) struct LeaseContext {
     pub(super) queue: Arc<CommandQueue>,
     pub(super) grant_polls: GrantPolls,
     pub(super) heartbeat_recorder: OnceLock<HeartbeatRecorder>,
+    /// Only for an agent or client of a test cluster.
+    pub(super) watchdogs: OnceLock<Arc<Watchdogs>>,
 }
 
 impl LeaseContext {
@@ -484,6 +550,7 @@ impl LeaseContext {
             queue,
             grant_polls,
             heartbeat_recorder: OnceLock::new(),
+            watchdogs: OnceLock::new(),
         })
     }
 
@@ -502,7 +569,12 @@ impl LeaseContext {
         let description = format!("the lease on {name:?}");
         let state = LeaseState::with_watchdog(clock, expiry, timer, description, self.renewer.file_lock());
         state.check().ok()?;
-        Some(Arc::new(state))
+
+        let state = Arc::new(state);
+        if let Some(watchdogs) = self.watchdogs.get() {
+            watchdogs.add(&state);
+        }
+        Some(state)
     }
 }
 

@@ -54,7 +54,7 @@ use bytes::Bytes;
 
 use self::{request::Progress, waiting::QueuePosition};
 use super::{
-    Grant, GrantedNames, Lease,
+    Grant, GrantedNames, Lease, Waiters,
     acquire::LeaseContext,
     cancel_on_drop::{CancelOnDrop, OpenCancels, cancel_timeout},
     renewer::{Origin, RenewalPolicy, WaiterHandle},
@@ -104,6 +104,7 @@ pub(super) struct Acquisition {
     pub(super) is_guard: bool,
     /// `None` without a watchdog.
     pub(super) kill_timer: Option<KillTimer>,
+    pub(super) yield_to: Option<Waiters>,
     pub(super) started_at: Moment,
     pub(super) mode: Mode,
     pub(super) lock_delay_ms: u64,
@@ -398,12 +399,16 @@ impl Acquisition {
             return Attempt::Retry;
         };
 
-        let Some(lease) =
+        let Some(mut lease) =
             Lease::new(self.context.clone(), cancel.node, grant, state, self.policy, Origin::Request)
         else {
             return Attempt::Retry;
         };
         cancel.disarm();
+
+        if let Some(waiters) = &self.yield_to {
+            lease.begin_yielding(waiters.clone());
+        }
         Attempt::Granted(lease)
     }
 

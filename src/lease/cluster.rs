@@ -8,8 +8,8 @@
 use std::{fmt, sync::Arc, time::Duration};
 
 use super::{
-    Election, Lease, LeaseRequest, Renewer, Watch, acquire::LeaseContext, requested_names::RequestedNames,
-    requester::Requester,
+    Election, Lease, LeaseRequest, Renewer, Watch, Watchdogs, acquire::LeaseContext,
+    requested_names::RequestedNames, requester::Requester,
 };
 use crate::{
     config::Timing,
@@ -114,6 +114,11 @@ pub struct ClusterHandle {
 impl ClusterHandle {
     pub(crate) fn new(requester: Arc<dyn Requester>, renewer: Arc<Renewer>) -> Self {
         Self { context: LeaseContext::new(requester, renewer) }
+    }
+
+    /// Adds each later lease with a watchdog to this list.
+    pub(crate) fn list_watchdogs_in(&self, watchdogs: &Arc<Watchdogs>) {
+        self.context.watchdogs.get_or_init(|| watchdogs.clone());
     }
 
     pub(super) fn requester(&self) -> &Arc<dyn Requester> {

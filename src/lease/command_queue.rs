@@ -67,6 +67,20 @@ impl Reply {
         let _ = sender.send((Answer::new(Err(failure), false), None));
         Self(receiver)
     }
+
+    /// The reply of a task that sends a release in several steps. A stop gives that task some time to end.
+    pub(super) fn of_task(
+        requester: &dyn Requester,
+        task: impl Future<Output = Option<Answer>> + Send + 'static,
+    ) -> Self {
+        let (sender, receiver) = oneshot::channel();
+        requester.spawn(Box::pin(async move {
+            if let Some(answer) = task.await {
+                let _ = sender.send((answer, None));
+            }
+        }));
+        Self(receiver)
+    }
 }
 
 impl Future for Reply {

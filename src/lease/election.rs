@@ -11,20 +11,21 @@ use std::{
     future::Future,
     pin::Pin,
     task::{Context, Poll, ready},
+    time::Duration,
 };
 
 use bytes::Bytes;
 use futures_util::Stream;
 use tokio_util::sync::CancellationToken;
 
-use super::{ClusterHandle, Lease, LeaseRequest, Released, watch::Watch};
+use super::{ClusterHandle, Lease, LeaseRequest, Released, Waiters, watch::Watch};
 use crate::{
     error::{AcquireError, ReadError, ReleaseError},
     expiry::holder::LeaseLost,
     rpc::{Change, ChangeKind, Filter},
     runtime,
     state_machine::HolderInfo,
-    types::{Name, Token},
+    types::{Name, Token, text},
 };
 
 /// A leader election: at most one of the candidates leads at a time. Made by [`ClusterHandle::election`]. Cheap to
@@ -48,11 +49,36 @@ use crate::{
 pub struct Election {
     cluster: ClusterHandle,
     name: Name,
+    ttl: Option<Duration>,
+    has_watchdog: bool,
+    yield_to: Option<Waiters>,
 }
 
 impl Election {
     pub(super) fn new(cluster: ClusterHandle, name: Name) -> Self {
-        Self { cluster, name }
+        Self { cluster, name, ttl: None, has_watchdog: false, yield_to: None }
+    }
+
+    /// Sets the [ttl](LeaseRequest::ttl) of this candidate's leadership.
+    #[must_use]
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        self.ttl = Some(ttl);
+        self
+    }
+
+    /// Gives this candidate's leadership a [watchdog](LeaseRequest::watchdog). Dropping the [`Leadership`] or resigning gives it up.
+    #[must_use]
+    pub fn watchdog(mut self) -> Self {
+        self.has_watchdog = true;
+        self
+    }
+
+    /// Lets these other candidates [recall](Leadership::recalled) this candidate's leadership, as [`LeaseRequest::yield_to`]
+    /// describes. The metadata of a waiter is its proposal.
+    #[must_use]
+    pub fn yield_to(mut self, waiters: Waiters) -> Self {
+        self.yield_to = Some(waiters);
+        self
     }
 
     /// The election's name, which is also the name of the lease behind it.
@@ -64,7 +90,17 @@ impl Election {
     /// A request for the election's lease, for options that [`campaign`](Self::campaign) doesn't have. The holder of
     /// the lease is the leader: convert the lease with [`Leadership::from`].
     pub fn candidacy(&self) -> LeaseRequest {
-        self.cluster.lease(self.name.as_str())
+        let mut request = self.cluster.lease(self.name.as_str());
+        if let Some(ttl) = self.ttl {
+            request = request.ttl(ttl);
+        }
+        if self.has_watchdog {
+            request = request.watchdog();
+        }
+        if let Some(waiters) = &self.yield_to {
+            request = request.yield_to(waiters.clone());
+        }
+        request
     }
 
     /// Campaigns, and waits until this candidate is elected: first come, first served. Observers see the proposal, an
@@ -88,7 +124,8 @@ impl Election {
     ///
     /// # Errors
     /// [`AcquireError`] if a campaign fails for good. Otherwise ([`is_retryable`](AcquireError::is_retryable)) it campaigns
-    /// again.
+    /// again. [`AcquireError::Refused`] if the election has a [watchdog](Self::watchdog) or [yields](Self::yield_to): both need to know
+    /// when the work has ended.
     pub async fn lead_while<F, Fut>(
         &self,
         proposal: impl Into<Bytes>,
@@ -98,6 +135,14 @@ impl Election {
         F: FnMut(Token) -> Fut,
         Fut: Future,
     {
+        if self.has_watchdog || self.yield_to.is_some() {
+            let cause = text![
+                "lead_while can't have a watchdog or yield, because it can't know when the threads of its work have ended"
+            ];
+            let detail = cause.help("use lead_gracefully").to_string();
+            return Err(AcquireError::Refused { name: self.name.clone(), detail });
+        }
+
         let proposal = proposal.into();
         loop {
             let leadership = self.campaign_patiently(|| self.candidacy().metadata(proposal.clone())).await?;
@@ -192,8 +237,8 @@ impl Leadership {
         self.lease.lost().await
     }
 
-    /// Whether to stop working: the leadership is lost, or [`Election::lead_gracefully`] asks for its end. In the second case it
-    /// is still valid, so finish the work and drop it. See [`Lease::is_recalled`].
+    /// Whether to stop working: the leadership is lost, or [`Election::lead_gracefully`] or [a waiter](Election::yield_to) asks for its
+    /// end. In the last two cases it is still valid, so finish the work and drop it. See [`Lease::is_recalled`].
     #[must_use]
     pub fn is_recalled(&self) -> bool {
         self.recall.is_cancelled() || self.lease.is_recalled()

@@ -8,6 +8,7 @@
 //! | Who renews leases, and when? | `renewer.rs`, `renewal_schedule.rs`; for `Lease::renew`, `command_queue.rs` |
 //! | How does a lease end? | this file: release and drop; `transfer.rs`; `recall.rs`; at a stop, `renewer/stop.rs` |
 //! | Who may release a lease, and when? | `release_rule.rs`; during an outage, `background_release.rs` |
+//! | When does a waiter recall a holder? | `yielding.rs` |
 //! | How does a request reach the cluster? | `command_queue.rs`, `requester.rs`, `attempts.rs` |
 //! | Which methods do agents and clients share? | `cluster.rs`, `admin.rs`, `watch.rs` |
 //! | What else can leases be used for? | `election.rs`, `shards/` |
@@ -42,6 +43,7 @@ mod state;
 pub(crate) mod time_limit;
 mod transfer;
 mod watch;
+mod yielding;
 
 use std::{
     fmt,
@@ -65,7 +67,7 @@ pub(crate) use self::{
     renewer::{Renewer, release_at_stop},
     requester::{Answer, Requester},
     single_call::{call_once, repeat_init, slow_link_allowance, try_ask_once, try_call_once},
-    state::{LeaseState, check_watchdog_ttl, watchdog_timer},
+    state::{LeaseState, Watchdogs, check_watchdog_ttl, watchdog_timer},
 };
 pub use self::{
     acquire::LeaseRequest,
@@ -76,6 +78,7 @@ pub use self::{
     shards::{Shard, ShardError, ShardRequest, ShardWorker, WorkerInfo, shard_of},
     transfer::Transferred,
     watch::Watch,
+    yielding::Waiters,
 };
 use self::{
     command_queue::{Command, Reply},
@@ -130,6 +133,8 @@ pub struct Lease {
     /// That of its release, or 0.
     exit_code: AtomicI32,
     has_grace_period: bool,
+    /// Whether `state` has a [`Yielding`](yielding::Yielding). So other leases take no lock to find that out.
+    may_yield: bool,
 }
 
 /// The identity of a granted lease.
@@ -193,7 +198,7 @@ impl Lease {
         crate::metrics::add_held_leases(1.0);
         let (needs_release, exit_code) = (AtomicBool::new(true), AtomicI32::new(0));
         let has_grace_period = policy.grace_period().is_some();
-        Some(Self { context, grant, state, needs_release, exit_code, has_grace_period })
+        Some(Self { context, grant, state, needs_release, exit_code, has_grace_period, may_yield: false })
     }
 
     pub(crate) fn state(&self) -> &Arc<LeaseState> {
@@ -477,7 +482,15 @@ impl Lease {
         }
         let name = self.grant.set().is_none().then_some(self.name());
         let release = PendingRelease::begin(&self.context, name, self.grant.id);
-        self.context.queue.push(Command::Release(release, exit_code), RELEASE_TIMEOUT).0
+        let release = Command::Release(release, exit_code);
+
+        // After a revocation, the operator chooses the next holder.
+        match self.preferred_successor() {
+            Some(successor) if Standing::of(self.state.peek_end().as_ref()) == Standing::Valid => {
+                self.release_after_transfer(successor, release)
+            }
+            _ => self.context.queue.push(release, RELEASE_TIMEOUT).0,
+        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! [`Lease`], continued: for work that can't end at once. `renewer/stop.rs` has the side of the agent or client that stops.
 
-use std::sync::atomic::Ordering;
+use std::{future::pending, sync::atomic::Ordering};
 
 use super::{Lease, release_rule::ReleaseMode};
 use crate::{expiry::holder::LossReason, runtime};
@@ -34,20 +34,31 @@ impl Lease {
         policy.is_some_and(|policy| policy.release.mode < ReleaseMode::Automatic)
     }
 
-    /// Whether to stop working: the lease has ended, or it has a [grace period](crate::leases::LeaseRequest::grace_period) and its agent
-    /// or client stops. In the second case it is still valid, so finish the work, and release or drop the lease.
+    /// Whether to stop working. That has three causes:
+    ///
+    /// - The lease has ended.
+    /// - It has a [grace period](crate::leases::LeaseRequest::grace_period), and its agent or client stops.
+    /// - It [yields](crate::leases::LeaseRequest::yield_to) to a waiter.
+    ///
+    /// In the last two cases it is still valid, so finish the work, and release or drop the lease.
     #[must_use]
     pub fn is_recalled(&self) -> bool {
-        self.has_grace_period && self.context.renewer.is_recalling() || self.check().is_err()
+        let is_stopping = self.has_grace_period && self.context.renewer.is_recalling();
+        is_stopping || self.is_yielding() || self.check().is_err()
     }
 
     /// Resolves when [`is_recalled`](Self::is_recalled) becomes true. Cancel-safe; any number of tasks may wait.
     pub async fn recalled(&self) {
-        if self.has_grace_period {
-            runtime::select2(self.context.renewer.wait_for_recall(), self.state.lost()).await;
-        } else {
-            self.state.lost().await;
-        }
+        let stop = async {
+            if self.has_grace_period { self.context.renewer.wait_for_recall().await } else { pending().await }
+        };
+        let waiter = async {
+            match self.yielding() {
+                Some(yielding) => yielding.recall.cancelled().await,
+                None => pending().await,
+            }
+        };
+        runtime::select2(runtime::select2(stop, waiter), self.state.lost()).await;
     }
 
     /// Ends the lease without a release, because its work may still run. [`check`](Self::check) fails from now on, with

@@ -17,7 +17,7 @@
 
 use std::{
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -26,7 +26,8 @@ use std::{
 use tokio::sync::Notify;
 
 use self::watchdog::Watchdog;
-pub(crate) use self::watchdog::{check_watchdog_ttl, watchdog_timer};
+pub(crate) use self::watchdog::{Watchdogs, check_watchdog_ttl, watchdog_timer};
+use super::yielding::Yielding;
 use crate::{
     expiry::holder::{HolderExpiry, LossReason},
     runtime::{self, BoxFuture, clock::Clock, injected_bug::injected},
@@ -60,6 +61,7 @@ struct Observers {
     /// Notifies the tasks that wait for the end.
     ended: Notify,
     watchdog: Option<Box<Mutex<Watchdog>>>,
+    yielding: OnceLock<Arc<Yielding>>,
 }
 
 impl LeaseState {
@@ -88,6 +90,14 @@ impl LeaseState {
     /// The clock that decides when the lease ends.
     pub(crate) fn clock(&self) -> &dyn Clock {
         self.clock.as_ref()
+    }
+
+    pub(super) fn set_yielding(&self, yielding: Arc<Yielding>) {
+        self.lock().observers.get_or_insert_default().yielding.get_or_init(|| yielding);
+    }
+
+    pub(super) fn yielding(&self) -> Option<Arc<Yielding>> {
+        self.lock().observers.as_ref()?.yielding.get().cloned()
     }
 
     /// How long the lease lives without a renewal.

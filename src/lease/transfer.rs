@@ -9,7 +9,8 @@
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 
 use super::{
-    Lease, LeaseState,
+    Lease, LeaseState, RELEASE_TIMEOUT,
+    command_queue::{Command, Reply},
     release_rule::Trigger,
     renewer::{Origin, RenewalPolicy},
 };
@@ -19,7 +20,7 @@ use crate::{
     rpc::{Call, RenewResult, RequestError, Response},
     runtime::{self, BoxFuture},
     state_machine::{FinalState, NewHolder, Outcome, TransferTo},
-    types::NodeId,
+    types::{AgentName, NodeId},
 };
 
 const STOPPED: &str = "the agent or client in this process has stopped";
@@ -164,6 +165,19 @@ impl Lease {
         result
     }
 
+    /// For a lease that yields, and has ended in this process. The release follows whatever becomes of the transfer, because it has
+    /// no effect on a lease that was transferred.
+    pub(super) fn release_after_transfer(&self, successor: AgentName, release: Command) -> Reply {
+        let attempt = self.context.renewer.next_transfer_attempt();
+        let transfer = Call::transfer(self.grant.id, TransferTo::Agent(successor), attempt);
+
+        let context = self.context.clone();
+        Reply::of_task(&*self.context.requester, async move {
+            transfer.send(&*context.requester, RELEASE_TIMEOUT / 2).await;
+            context.queue.push(release, RELEASE_TIMEOUT / 2).0.await.ok()
+        })
+    }
+
     /// Releases the lease after a failed transfer. A watchdog is still armed, so its lease is left to expire.
     fn release_in_background(&self, before: BeforeTransfer) {
         self.release_after_end(before.policy.release, Trigger::Call);
@@ -179,6 +193,7 @@ impl Lease {
             needs_release: AtomicBool::new(false),
             exit_code: AtomicI32::new(0),
             has_grace_period: self.has_grace_period,
+            may_yield: false,
         }
     }
 
@@ -228,7 +243,7 @@ impl Lease {
                 let Some(state) = self.context.new_state(&name, sent, ttl, self.state.kill_timer()) else {
                     return TransferError::Lost(self.loss(LossReason::RenewalTimeout { ttl }));
                 };
-                if let Some(lease) = Self::new(
+                if let Some(mut lease) = Self::new(
                     self.context.clone(),
                     before.node,
                     self.grant.clone(),
@@ -236,6 +251,9 @@ impl Lease {
                     before.policy,
                     Origin::FailedTransfer,
                 ) {
+                    if let Some(yielding) = self.state.yielding() {
+                        lease.begin_yielding(yielding.waiters.clone());
+                    }
                     return TransferError::NoSuchWaiter { name, to, lease: Box::new(lease) };
                 }
                 self.release_in_background(before);

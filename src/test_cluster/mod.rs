@@ -31,6 +31,7 @@ use crate::{
     agent::Agent,
     client::Client,
     error::{ConnectError, StartError},
+    lease::Watchdogs,
     rpc::MemberRole,
     runtime::{self, BoxFuture, lock},
     types::{Diagnostic, limits::FOUNDERS_MAX},
@@ -54,6 +55,8 @@ const LEADER_PAUSE: Duration = Duration::from_millis(10);
 /// agents than that allows, raise `ulimit -n`.
 ///
 /// Dropping the cluster kills the agents and deletes the directory. [`shutdown`](Self::shutdown) also waits for their end.
+/// Both disarm the [watchdogs](crate::LeaseRequest::watchdog) of its agents and of its [clients](Self::client), so a lease that a failed
+/// test has left behind doesn't kill the other tests. [`kill`](Self::kill) and [`restart`](Self::restart) disarm nothing.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> leasehold::Result<()> {
@@ -76,6 +79,7 @@ pub struct TestCluster {
     faults: Arc<Faults>,
     resources: Resources,
     shares_runtime: bool,
+    watchdogs: Arc<Watchdogs>,
 }
 
 // Otherwise it would depend on tokio's feature `parking_lot`.
@@ -134,6 +138,7 @@ impl TestCluster {
                 faults: Faults::new(resources.addresses().to_vec()),
                 resources,
                 shares_runtime,
+                watchdogs: Watchdogs::new(),
             };
             let agents = try_join_all((0..size).map(|index| cluster.start_agent(index))).await?;
             lock(&cluster.agents).clone_from(&agents);
@@ -158,7 +163,9 @@ impl TestCluster {
             .share_runtime(self.shares_runtime)
             .wrap_transport(Arc::new(move |transport| with_network.wrap(transport)))
             .wrap_journal(Arc::new(move |journal| FaultyJournal::wrap(with_disk.clone(), journal)));
-        Ok(Started { agent: builder.start_in_background().await.map_err(explain)?, process })
+        let agent = builder.start_in_background().await.map_err(explain)?;
+        agent.list_watchdogs_in(&self.watchdogs);
+        Ok(Started { agent, process })
     }
 
     fn started(&self, index: usize) -> Result<Started, TestClusterError> {
@@ -188,7 +195,16 @@ impl TestCluster {
     /// connect while the process is short of files.
     pub async fn client(&self, name: impl Into<String>) -> Result<Client, TestClusterError> {
         let builder = Client::builder(name).agents(self.addresses()).share_runtime(self.shares_runtime);
-        builder.connect().await.map_err(explain)
+        let client = builder.connect().await.map_err(explain)?;
+        client.list_watchdogs_in(&self.watchdogs);
+        Ok(client)
+    }
+
+    /// Whether one of its agents or clients has a lease whose watchdog is armed. Only for the Python package.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_armed_watchdog(&self) -> bool {
+        self.watchdogs.has_armed()
     }
 
     /// Waits until an agent leads that reaches a majority, and returns its index. It is never an agent that was killed, or
@@ -396,9 +412,16 @@ impl TestCluster {
         let mut is_shut_down = self.is_shut_down.lock().await;
         *is_shut_down = true;
         let agents = lock(&self.agents).clone();
-        agents.iter().for_each(Started::kill);
+        self.end(&agents);
         join_all(agents.iter().map(|started| started.agent.shutdown())).await;
         self.resources.delete_data();
+    }
+
+    fn end(&self, agents: &[Started]) {
+        agents.iter().for_each(Started::kill);
+
+        // Only now, because an agent that still ran could give a lease to the next holder.
+        self.watchdogs.disarm_all();
     }
 }
 
@@ -437,7 +460,7 @@ impl Drop for TestCluster {
                 journal.detach();
             }
         }
-        agents.iter().for_each(Started::kill);
+        self.end(&agents);
         self.resources.delete_data();
     }
 }

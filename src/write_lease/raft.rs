@@ -16,7 +16,7 @@ use crate::{
     agent::Agent,
     client::Client,
     error::AcquireError,
-    lease::{ClusterHandle, Error, Lease, LeaseRequest, Result},
+    lease::{ClusterHandle, Error, Lease, LeaseRequest, Result, Waiters},
     runtime::{
         BoxFuture,
         clock::{Clock as _, SystemClock},
@@ -146,6 +146,7 @@ pub struct RaftLease {
     name: Name,
     ttl: Option<Duration>,
     metadata: Bytes,
+    yield_to: Option<Waiters>,
     /// The leases granted through this value and its clones.
     granted: Arc<Mutex<BTreeMap<LeaseId, Arc<Lease>>>>,
     /// The last lease that was granted elsewhere and renewed here.
@@ -167,7 +168,15 @@ impl RaftLease {
     pub fn new(agent: &(impl AgentOrClient + ?Sized), name: &str) -> Result<Self> {
         let name = Name::new(name).map_err(AcquireError::Name)?;
         let (metadata, granted, adopted) = Default::default();
-        Ok(Self { participant: agent.participant(), name, ttl: None, metadata, granted, adopted })
+        Ok(Self {
+            participant: agent.participant(),
+            name,
+            ttl: None,
+            metadata,
+            yield_to: None,
+            granted,
+            adopted,
+        })
     }
 
     /// Sets the ttl. Default: the cluster's.
@@ -196,6 +205,17 @@ impl RaftLease {
         self
     }
 
+    /// Lets these waiters [recall](crate::WriteGuard::recalled) the guard of an [`Access`](crate::Access), as
+    /// [`LeaseRequest::yield_to`] describes. Another writer must wait for its turn, as with
+    /// [`write_when_free`](crate::Access::write_when_free).
+    ///
+    /// A [`LeaseGuard`] can't be recalled, so [`acquire`](WriteLeaseProvider::acquire) fails with this option.
+    #[must_use]
+    pub fn yield_to(mut self, waiters: Waiters) -> Self {
+        self.yield_to = Some(waiters);
+        self
+    }
+
     /// The name.
     #[must_use]
     pub fn name(&self) -> &Name {
@@ -218,11 +238,14 @@ impl RaftLease {
 
     /// A request for a lease that the agent or client renews in the background.
     pub(super) fn request(&self) -> LeaseRequest {
-        let request = self.cluster().lease(self.name.as_str()).metadata(self.metadata.clone());
-        match self.ttl {
-            Some(ttl) => request.ttl(ttl),
-            None => request,
+        let mut request = self.cluster().lease(self.name.as_str()).metadata(self.metadata.clone());
+        if let Some(ttl) = self.ttl {
+            request = request.ttl(ttl);
         }
+        if let Some(waiters) = &self.yield_to {
+            request = request.yield_to(waiters.clone());
+        }
+        request
     }
 
     async fn acquire_for_guard(&self) -> Result<Lease, AcquireError> {

@@ -47,6 +47,7 @@
 //! | `unsimulated.rs` | a workload that uses sockets, threads or another runtime fails |
 //! | `write_leases.rs` | `Access` and its providers run on the simulated clock |
 //! | `watchdog.rs` | a holder with a watchdog has given up or crashed before the next grant |
+//! | `yielding.rs` | a waiter recalls a holder that yields, and gets the name next |
 //! | `random_script.rs` | the script that `replay.rs` runs |
 //! | `seeds.rs` | the number of seeds of each test, and their threads |
 //!
@@ -111,6 +112,7 @@ mod unsimulated;
 mod warnings;
 mod watchdog;
 mod write_leases;
+mod yielding;
 
 const MS: Duration = Duration::from_millis(1);
 const S: Duration = Duration::from_secs(1);

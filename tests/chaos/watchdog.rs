@@ -1,6 +1,8 @@
-//! Writers with a watchdog never overlap, although their database checks no tokens. `watchdog/situations.rs` has single faults.
+//! Writers with a watchdog never overlap, although their database checks no tokens. `watchdog/situations.rs` has single faults,
+//! and `watchdog/turns.rs` writers that yield.
 
 mod situations;
+mod turns;
 
 use std::{any::Any, cell::RefCell, rc::Rc, time::Duration};
 

@@ -112,6 +112,10 @@ async fn child() {
         process::exit(0);
     });
 
+    if let Some(end) = story.strip_prefix("own-cluster-") {
+        return end_own_cluster(end).await;
+    }
+
     let hung_after = if story == "hung" { Duration::from_secs(1) } else { LONG };
     let client = Client::builder(story).agents([address]).hung_after(hung_after).connect().await.unwrap();
     // The timer of the process must follow the earliest of its leases.
@@ -122,6 +126,24 @@ async fn child() {
     } else {
         hold_lease(story, &client).await;
     }
+}
+
+/// Leaves the leases of a test cluster behind, as a failed test does, and outlives their ttl.
+async fn end_own_cluster(end: &str) {
+    let cluster = start_test_cluster(1).await;
+    let client = cluster.client("client").await.unwrap();
+    let _of_agent = cluster.agent(0).unwrap().lease("a").ttl(TTL).watchdog().acquire().await.unwrap();
+    let _of_client = access("b", &client, Path::new(".")).watchdog().write().await.unwrap();
+    println!("ready");
+
+    match end {
+        "drop" => drop(cluster),
+        "shutdown" => cluster.shutdown().await,
+        "kill" => cluster.kill(0).await.unwrap(),
+        _ => drop(cluster.restart(0).await.unwrap()),
+    }
+    tokio::time::sleep(TTL).await;
+    process::exit(0);
 }
 
 async fn hold_guard(story: &str, access: Access) {
@@ -208,6 +230,22 @@ async fn provider_that_blocks_the_runtime_does_not_hold_the_warning_back() {
     cluster.shutdown().await;
 }
 
+#[tokio::test]
+async fn only_the_end_of_a_test_cluster_disarms_its_leases() {
+    let cluster = start_test_cluster(1).await;
+    let signal_after = async |end: &str| {
+        let mut holder = Holder::start(&format!("own-cluster-{end}"), &cluster, Path::new(".")).await;
+        // `wait` would close its input, which ends it.
+        let _input = holder.0.stdin.take();
+        tokio::task::spawn_blocking(move || holder.wait().0).await.unwrap()
+    };
+
+    let killed = Some(Signal::KILL.as_raw());
+    let signals = join_all(["drop", "shutdown", "kill", "restart"].map(&signal_after)).await;
+    assert_eq!(signals, [None, None, killed, killed]);
+    cluster.shutdown().await;
+}
+
 /// Starts a child through this command, and checks that its request fails with this remedy.
 async fn assert_refused(command: &[&str], remedy: &str) {
     let cluster = start_test_cluster(1).await;
@@ -229,6 +267,7 @@ async fn assert_refused(command: &[&str], remedy: &str) {
 #[tokio::test]
 #[ignore = "needs util-linux and user namespaces"]
 async fn process_that_no_timer_can_kill_is_refused() {
-    assert_refused(&["unshare", "--user", "--map-root-user", "--pid", "--fork"], "docker run --init").await;
+    assert_refused(&["unshare", "--user", "--map-root-user", "--pid", "--fork"], "shareProcessNamespace")
+        .await;
     assert_refused(&["prlimit", "--sigpending=0"], "ulimit -i").await;
 }

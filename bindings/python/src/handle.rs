@@ -9,6 +9,7 @@ use std::{
 use leasehold::{
     Agent, HolderInfo, MemberReport, Mode, Name, Token, WaiterInfo,
     diagnostics::{Diagnostic, SettingNames},
+    leases::Waiters,
 };
 use pyo3::{exceptions::PyValueError, prelude::*};
 
@@ -22,6 +23,7 @@ use crate::{
     process::{Process, ProcessBound},
     reports::{HolderFields, MemberFields, NameFields, WaiterFields},
     shards::{JoinOptions, ShardWorker},
+    waiter_tests::WaiterTests,
     watch::{Observer, Watch},
 };
 
@@ -35,6 +37,10 @@ struct AcquireOptions {
     lock_delay: f64,
     renew: bool,
     watchdog: bool,
+    /// The shortest holding time of a lease that yields.
+    yield_after: Option<f64>,
+    /// Whether Python tests each waiter.
+    tests_waiters: bool,
     once_per: Option<f64>,
     retry_failed: bool,
     program: Option<String>,
@@ -114,6 +120,17 @@ impl Handle {
         if options.watchdog {
             request = request.watchdog();
         }
+
+        let mut waiter_tests = None;
+        if let Some(holding_time) = options.yield_after {
+            let waiters = if options.tests_waiters {
+                waiter_tests.insert(WaiterTests::new()).waiters()
+            } else {
+                Waiters::any()
+            };
+            request = request.yield_to(waiters.after(duration(holding_time)?));
+        }
+
         Call::start(py, async move {
             let too_late = end_of_lookup(timeout);
             let acquire = pin!(async {
@@ -125,7 +142,7 @@ impl Handle {
             });
             let lease = connection.permit_waits().watch(&connection, names.first(), mode, acquire).await;
             match lease {
-                Ok(lease) => Ok(Lease::new(lease, connection.clone())),
+                Ok(lease) => Ok(Lease::new(lease, connection.clone(), waiter_tests)),
                 Err(failure) => Err(failure.with_other_total(&connection, mode, too_late).await),
             }
         })

@@ -26,6 +26,8 @@ use crate::{
     connection::Connection,
     errors::{Failure, lost_by_fork, rejected, to_python},
     process::{ProcessBound, lock},
+    reports::WaiterFields,
+    waiter_tests::WaiterTests,
 };
 
 /// How long a close waits for the work under stopped leases.
@@ -87,6 +89,8 @@ struct Shared {
     released: SetOnce<()>,
     /// The shard that the lease is for. Dropping it releases the lease.
     shard: Option<Shard>,
+    /// `None` unless a function of Python chooses the waiters to yield to.
+    waiter_tests: Option<WaiterTests>,
     /// Renews the lease, so it must not close before the lease ends.
     connection: Connection,
 }
@@ -149,6 +153,23 @@ impl Shared {
         }
     }
 
+    /// Waits for an event of the library's lease, or until the lease is stopped. A transfer ends that lease for a moment, so the wait
+    /// goes on with the lease that a failed transfer returns.
+    async fn wait_for<F: Future>(&self, event: impl Fn(Arc<leasehold::Lease>) -> F) {
+        loop {
+            let lease = self.lease();
+            self.until_stopped(event(lease.clone())).await;
+            let _transfer = self.transfer.lock().await;
+            if Arc::ptr_eq(&lease, &self.lease()) {
+                return;
+            }
+        }
+    }
+
+    async fn ended(&self) {
+        self.wait_for(|lease| async move { lease.lost().await }).await;
+    }
+
     /// Waits for the future, or until the lease is stopped.
     async fn until_stopped(&self, future: impl Future) {
         let (mut future, mut stopped) = (pin!(future), pin!(self.stopped.wait()));
@@ -192,15 +213,24 @@ impl InUse {
 }
 
 impl Lease {
-    pub(crate) fn new(lease: leasehold::Lease, connection: Connection) -> Self {
-        Self::from_parts(Arc::new(lease), None, connection)
+    pub(crate) fn new(
+        lease: leasehold::Lease,
+        connection: Connection,
+        waiter_tests: Option<WaiterTests>,
+    ) -> Self {
+        Self::from_parts(Arc::new(lease), None, connection, waiter_tests)
     }
 
     pub(crate) fn of_shard(shard: Shard, connection: Connection) -> Self {
-        Self::from_parts(shard.lease().clone(), Some(shard), connection)
+        Self::from_parts(shard.lease().clone(), Some(shard), connection, None)
     }
 
-    fn from_parts(lease: Arc<leasehold::Lease>, shard: Option<Shard>, connection: Connection) -> Self {
+    fn from_parts(
+        lease: Arc<leasehold::Lease>,
+        shard: Option<Shard>,
+        connection: Connection,
+        waiter_tests: Option<WaiterTests>,
+    ) -> Self {
         let texts = |names: Vec<Name>| names.iter().map(Name::to_string).collect();
         Self {
             name: lease.name().to_string(),
@@ -220,6 +250,7 @@ impl Lease {
                 stopped: SetOnce::new(),
                 released: SetOnce::new(),
                 shard,
+                waiter_tests,
                 connection,
             })),
         }
@@ -305,21 +336,17 @@ impl Lease {
     fn lost(&self, py: Python<'_>) -> PyResult<Call> {
         let shared = self.shared(py)?.clone();
         Call::start(py, async move {
-            loop {
-                let lease = shared.lease();
-                shared.until_stopped(lease.lost()).await;
-                let _transfer = shared.transfer.lock().await;
-                if Arc::ptr_eq(&lease, &shared.lease()) {
-                    return Ok::<_, leasehold::Error>(());
-                }
-            }
+            shared.ended().await;
+            Ok::<_, leasehold::Error>(())
         })
     }
 
-    /// Whether the lease of a shard must be given back. A forked child has none.
+    /// Whether the lease must be given back. A forked child has none.
     fn is_recalled(&self) -> bool {
         self.shared.get().map_or(true, |shared| {
-            shared.stopped.initialized() || shared.shard.as_ref().is_some_and(Shard::is_recalled)
+            let is_recalled =
+                shared.shard.as_ref().map_or_else(|| shared.lease().is_recalled(), Shard::is_recalled);
+            is_recalled || shared.stopped.initialized()
         })
     }
 
@@ -327,11 +354,35 @@ impl Lease {
     fn recalled(&self, py: Python<'_>) -> PyResult<Call> {
         let shared = self.shared(py)?.clone();
         Call::start(py, async move {
-            if let Some(shard) = &shared.shard {
-                shared.until_stopped(shard.recalled()).await;
+            match &shared.shard {
+                Some(shard) => shared.until_stopped(shard.recalled()).await,
+                None => shared.wait_for(|lease| async move { lease.recalled().await }).await,
             }
             Ok::<_, leasehold::Error>(())
         })
+    }
+
+    /// Returns the next waiter that Python must test, or `None` when the lease has ended.
+    fn next_waiter(&self, py: Python<'_>) -> PyResult<Call> {
+        let shared = self.shared(py)?.clone();
+        Call::start(py, async move {
+            let Some(tests) = &shared.waiter_tests else { return Ok::<_, leasehold::Error>(None) };
+            let mut waiter = pin!(tests.next());
+            let mut ended = pin!(shared.ended());
+            let next = poll_fn(|context| match ended.as_mut().poll(context) {
+                Poll::Ready(()) => Poll::Ready(None),
+                Poll::Pending => waiter.as_mut().poll(context),
+            });
+            Ok(next.await.map(WaiterFields::from))
+        })
+    }
+
+    /// Says whether the lease yields to the last waiter of `next_waiter`.
+    fn answer_waiter(&self, py: Python<'_>, fits: bool) -> PyResult<()> {
+        if let Some(tests) = &self.shared(py)?.waiter_tests {
+            tests.answer(fits);
+        }
+        Ok(())
     }
 
     fn renew(&self, py: Python<'_>) -> PyResult<Call> {

@@ -12,6 +12,7 @@
 //! | `secret.rs`, `test_cluster.rs` | secrets and tickets; clusters for tests |
 //! | `lease.rs`, `watch.rs`, `fence.rs` | the library's types of these names |
 //! | `names.rs`, `shards.rs` | the names and subtrees of a lock; the worker of a shard group |
+//! | `waiter_tests.rs` | asking Python whether a lease yields to a waiter |
 //! | `releasing_method.rs` | the methods of `with` blocks, which no signal can interrupt before the release |
 //! | `own_leases.rs`, `permit_waits.rs` | noticing that a caller waits for its own lease, or because of another total of permits |
 //! | `reports.rs`, `errors.rs`, `log.rs` | conversions to Python |
@@ -39,6 +40,7 @@ mod secret;
 mod settings;
 mod shards;
 mod test_cluster;
+mod waiter_tests;
 mod watch;
 
 /// See `python/leasehold/_native.pyi`.

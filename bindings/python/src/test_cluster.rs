@@ -107,6 +107,10 @@ impl TestCluster {
         })
     }
 
+    fn has_armed_watchdog(&self) -> PyResult<bool> {
+        Ok(self.cluster()?.has_armed_watchdog())
+    }
+
     fn close(&self, py: Python<'_>) -> PyResult<Call> {
         let cluster = self.cluster()?;
         Call::start_to_finish(py, async move {

@@ -201,3 +201,25 @@ def test_ttl_without_a_margin_is_rejected(client: Client, name: str) -> None:
     with pytest.raises(leasehold.Rejected, match=r"(?s)watchdog.*ttl"):
         client.lock(name, ttl=1.5, watchdog=True).acquire()
     assert client.holder(name) is None
+
+
+@pytest.mark.parametrize(("end", "exit_code"), [("close()", 0), ("kill(0)", -signal.SIGKILL)])
+def test_only_the_end_of_a_test_cluster_disarms_its_leases(run: Run, end: str, exit_code: int) -> None:
+    program = run(f"""
+        import leasehold.testing
+        cluster = leasehold.testing.TestCluster(1)
+        for holder in cluster.agent(0), cluster.client():
+            holder.lock(holder.name, ttl={TTL}, watchdog=True).acquire()
+        cluster.{end}
+        time.sleep({TTL})
+    """)
+    assert program.end()[0] == exit_code
+
+
+def test_log_says_once_that_a_watchdog_is_armed(run: Run) -> None:
+    code = f"""{HOLDER}
+for _ in range(2):
+    client.lock(name, **options).acquire().release()
+"""
+    exit_code, errors = run(code, "import logging; logging.basicConfig(level='INFO')\n").end()
+    assert exit_code == 0 and errors.count("a watchdog is armed") == 1

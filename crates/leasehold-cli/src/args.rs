@@ -358,6 +358,9 @@ pub(crate) struct GuardArgs {
     /// Don't end the processes that the command leaves behind
     #[arg(long)]
     pub(crate) leave_running: bool,
+    /// Let the kernel kill the command before the deadline
+    #[arg(long)]
+    pub(crate) watchdog: bool,
     /// Take the terminal from the first of its owners before the command starts
     #[arg(long)]
     pub(crate) take_terminal: bool,

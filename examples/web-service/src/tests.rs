@@ -9,6 +9,12 @@ use tower::ServiceExt as _;
 
 use super::*;
 
+fn service(agent: &Agent, file: &Path, url: String) -> Router {
+    let replica = Replica::open(agent, file, url).unwrap();
+    tokio::spawn(replica.clone().write_when_elected());
+    replica.router()
+}
+
 /// Sends a request to one replica: a note to write, or `None` to read all notes.
 async fn call(service: &Router, note: Option<&str>) -> (StatusCode, String) {
     let request = match note {
@@ -45,13 +51,13 @@ async fn another_replica_writes_when_the_writer_is_cut_off_or_stopped() {
             .listen(address)
             .founders(addresses)
             .network(&network)
-            .timing(Timing { ttl: Duration::from_secs(1), ..Timing::fast_lan() });
+            .timing(Timing { ttl: Duration::from_secs(4), ..Timing::fast_lan() });
         let agent = agent.start_in_background().await.unwrap();
-        services.push(service(&agent, &file, format!("http://{address}/notes")).unwrap());
+        services.push(service(&agent, &file, format!("http://{address}/notes")));
         agents.push(agent);
     }
     let first = write(&services, &[0, 1, 2], "one").await;
-    let old_token = agents[first].holder(LEASE).await.unwrap().unwrap().token;
+    let old_token = agents[first].holder(ELECTION).await.unwrap().unwrap().token;
 
     network.isolate(addresses[first]);
     let others: Vec<usize> = (0..3).filter(|replica| *replica != first).collect();
@@ -60,7 +66,7 @@ async fn another_replica_writes_when_the_writer_is_cut_off_or_stopped() {
     assert_ne!(call(&services[first], Some("refused")).await.0, StatusCode::CREATED);
     assert_eq!(call(&services[first], None).await, (StatusCode::OK, "one\ntwo\n".to_owned()));
     // A write that was under way when the lease was lost would be refused by the file.
-    assert!(!insert_note(&mut Connection::open(&file).unwrap(), old_token, "late").unwrap());
+    assert!(!insert_note(&mut Connection::open(&file).unwrap(), old_token, None, "late").unwrap());
 
     network.rejoin(addresses[first]);
     agents[second].shutdown().await;
@@ -78,9 +84,9 @@ async fn writer_keeps_its_lease_while_requests_saturate_the_service() {
     let ttl = Duration::from_secs(2);
     let agent = Agent::builder("only").listen("a:1").founders(["a:1"]).network(&InProcessNetwork::new(1));
     let agent = agent.timing(Timing { ttl, ..Timing::default() }).start().await.unwrap();
-    let services = [service(&agent, &dir.path().join("notes.db"), String::new()).unwrap()];
+    let services = [service(&agent, &dir.path().join("notes.db"), String::new())];
     write(&services, &[0], "first").await;
-    let token = agent.holder(LEASE).await.unwrap().unwrap().token;
+    let token = agent.holder(ELECTION).await.unwrap().unwrap().token;
 
     let (end, mut load) = (std::time::Instant::now() + 4 * ttl, tokio::task::JoinSet::new());
     for _ in 0..200 {
@@ -95,6 +101,6 @@ async fn writer_keeps_its_lease_while_requests_saturate_the_service() {
         });
     }
     load.join_all().await;
-    assert_eq!(agent.holder(LEASE).await.unwrap().unwrap().token, token);
+    assert_eq!(agent.holder(ELECTION).await.unwrap().unwrap().token, token);
     agent.shutdown().await;
 }

@@ -26,10 +26,14 @@ impl Election {
     /// | the agent or client stops | the stop waits for the work; this call returns its result |
     /// | `work` returns | this call waits for the other clones, resigns, and returns the result |
     /// | it is lost | this call waits for the work, drops its result, and campaigns again |
+    /// | it [yields](Self::yield_to) | this call waits for the work without a time limit, drops its result, hands over, and campaigns again |
     /// | this future is dropped | `work` is dropped, and the last clone resigns; a later stop waits for that |
     ///
-    /// Each of these waits takes at most the [grace period](crate::leases::LeaseRequest::grace_period). After it, `work` is dropped,
+    /// Each of the other waits takes at most the [grace period](crate::leases::LeaseRequest::grace_period). After it, `work` is dropped,
     /// [`is_leader`](Leadership::is_leader) is false, and the lease is [left to expire](crate::Lease::leave_to_expire).
+    ///
+    /// With a [watchdog](Self::watchdog), this is the loop of an embedded database's writer: the work opens the database, writes until
+    /// it is recalled, and closes it. After a loss, the work must return and drop its clones before the kill, whatever the grace period.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -76,12 +80,16 @@ impl Election {
             let _recall_on_drop = leadership.recall.clone().drop_guard();
             let output = run(&leadership, grace_period, work(leadership.clone())).await;
             let is_stopping = self.cluster.context.renewer.is_recalling();
+            let has_yielded = leadership.lease.is_yielding() && !is_stopping;
             let loss = leadership.lease.check().err();
             match Arc::try_unwrap(leadership) {
                 Ok(leadership) => self.resign(leadership).await,
                 Err(in_use) => in_use.lease.leave_to_expire(),
             }
             match (output, loss) {
+                (Some(_), _) if has_yielded => {
+                    tracing::debug!(name = %self.name, "the leader has yielded; campaigning again");
+                }
                 (Some(output), _) => return Ok(output),
                 (None, Some(lost)) if is_stopping => {
                     return Err(AcquireError::Stopped { detail: lost.to_string() });
@@ -131,6 +139,13 @@ async fn run<Fut: Future>(
             runtime::sleep(LOOK_INTERVAL).await;
         }
     };
-    runtime::select2(clones_dropped, grace).await;
+    let time_is_over = async {
+        // A yield starts no grace period. A stop counts its own, and ends the lease after it.
+        if lease.is_yielding() {
+            lease.lost().await;
+        }
+        grace.await;
+    };
+    runtime::select2(clones_dropped, time_is_over).await;
     output
 }

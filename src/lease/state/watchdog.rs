@@ -2,11 +2,11 @@
 //!
 //! ARCHITECTURE.md ("The watchdog") has the argument. It needs two things from the users of this file:
 //!
-//! - They call [`disarm`](LeaseState::disarm) only for an act of the program itself.
+//! - They call [`disarm`](LeaseState::disarm) only for an act of the program itself, or when no agent of the cluster runs any more.
 //! - They send no release before that.
 
 use std::{
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, Weak},
     time::Duration,
 };
 
@@ -49,6 +49,43 @@ pub(crate) fn check_watchdog_ttl(ttl: Duration) -> Result<(), AcquireError> {
         ));
     }
     Ok(())
+}
+
+/// The leases with a watchdog that the agents and clients of one test cluster have got. `None` after the end of that cluster.
+pub(crate) struct Watchdogs(Mutex<Option<Vec<Weak<LeaseState>>>>);
+
+impl Watchdogs {
+    pub(crate) fn new() -> Arc<Self> {
+        Arc::new(Self(Mutex::new(Some(Vec::new()))))
+    }
+
+    pub(crate) fn add(&self, lease: &Arc<LeaseState>) {
+        match &mut *lock(&self.0) {
+            Some(leases) => {
+                leases.retain(|lease| lease.strong_count() > 0);
+                leases.push(Arc::downgrade(lease));
+            }
+            // Its grant was under way at the end.
+            None => lease.disarm(),
+        }
+    }
+
+    pub(crate) fn has_armed(&self) -> bool {
+        lock(&self.0).iter().flatten().filter_map(Weak::upgrade).any(|lease| lease.is_armed())
+    }
+
+    /// Call this only when no agent of the cluster can grant a lease any more, now or after a restart.
+    pub(crate) fn disarm_all(&self) {
+        let leases = lock(&self.0).take().unwrap_or_default();
+        for lease in leases.iter().filter_map(Weak::upgrade) {
+            if let Some(watchdog) = lease.lock().watchdog() {
+                let mut watchdog = lock(watchdog);
+                watchdog.armed = None;
+                // No kill follows, so a loss needs no warning.
+                watchdog.unreported = None;
+            }
+        }
+    }
 }
 
 impl Inner {

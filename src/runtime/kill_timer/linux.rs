@@ -71,7 +71,8 @@ impl ProcessTimer {
     pub(super) fn start() -> Result<Self, Diagnostic> {
         if process::id() == 1 {
             return Err(text!["this is process 1 of a container, which the kernel's timer can't kill"]
-                .help("start the program under an init process, such as tini or `docker run --init`"));
+                .help("start the program under an init process, such as tini or `docker run --init`; in Kubernetes, set \
+                     `shareProcessNamespace: true` in the pod"));
         }
 
         let shared = Shared::of_this_process();
@@ -96,6 +97,14 @@ impl ProcessTimer {
         let key = (at, schedule.last_number);
         schedule.alarms.insert(key);
         self.0.wait_until_applied(schedule);
+
+        // A process that is killed while it is stopped can't log anything then.
+        let (_, number) = key;
+        if number == 1 {
+            tracing::info!(
+                "a watchdog is armed: the kernel kills this process with SIGKILL if it keeps a lease that is not renewed"
+            );
+        }
         Alarm { shared: self.0, key }
     }
 }

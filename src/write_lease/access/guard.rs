@@ -79,8 +79,8 @@ impl WriteGuard {
         self.state.loss(reason)
     }
 
-    /// Whether to stop writing: the guard is lost, or it has a [grace period](crate::Access::grace_period) and a stop waits for it.
-    /// In the second case it is still valid, so finish the work, and close or drop the guard.
+    /// Whether to stop writing: the guard is lost, or it has a [grace period](crate::Access::grace_period) and a stop waits for it,
+    /// or it [yields](crate::RaftLease::yield_to) to a waiter. In the last two cases it is still valid, so finish the work, and close or drop the guard.
     #[must_use]
     pub fn is_recalled(&self) -> bool {
         self.state.recall.is_cancelled() || self.check().is_err()
@@ -159,9 +159,9 @@ pub(super) struct GuardState {
     description: String,
     token: Option<Token>,
     pub(super) grace_period: Option<Duration>,
-    /// Cancelled when any stop begins the grace period.
+    /// Cancelled when any stop begins the grace period, or a waiter recalls the lease.
     pub(super) recall: CancellationToken,
-    /// Cancelled when the access begins it. An agent or a client counts the time itself.
+    /// Cancelled when the access begins the grace period. An agent or a client counts the time itself.
     pub(super) closing: CancellationToken,
     /// Cancelled when the [`WriteGuard`] is closed or dropped.
     pub(super) dropped: CancellationToken,

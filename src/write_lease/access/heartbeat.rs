@@ -172,12 +172,10 @@ impl HeartbeatTask {
     }
 }
 
-/// Recalls the guard when its agent or client recalls the lease. Returns the reason of its end.
+/// Recalls the guard when a stop or a waiter recalls the lease. Returns the reason of its end.
 async fn pass_on_recall(lease: &Lease, guard: &GuardState) -> LossReason {
-    if guard.grace_period.is_some() {
-        lease.recalled().await;
-        guard.recall.cancel();
-    }
+    lease.recalled().await;
+    guard.recall.cancel();
     guard.lease_state().lost().await
 }
 

@@ -63,12 +63,12 @@ from ._errors import (
 )
 from ._fence import Fence
 from ._fenced_object import FencedObject
-from ._lease import Lease, Lost
+from ._lease import Lease, Lost, Recalled
 from ._lock import Lock
 from ._peers import Peers
 from ._reports import Change, Holder, Leader, Member, NameReport, SetInfo, Waiter, Worker
 from ._secret import Secret, Ticket
-from ._shards import Recalled, Shard, ShardWorker, shard_of
+from ._shards import Shard, ShardWorker, shard_of
 from ._sql_fence import SqlFence
 from ._watch import Observer, Watch
 

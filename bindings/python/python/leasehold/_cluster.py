@@ -31,6 +31,7 @@ from ._processes import close_at_exit
 from ._reports import Holder, Leader, Member, NameReport, Waiter
 from ._shards import ShardWorker, checked_count
 from ._watch import Observer, Watch
+from ._yielding import YieldTo, yield_options
 
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
@@ -40,16 +41,23 @@ if TYPE_CHECKING:
 explain_refusals()
 
 
-class _LeaseOptions(TypedDict, total=False):
-    """The keyword arguments of `Cluster.lock` that can't make an acquire return `None`."""
+class _CampaignOptions(TypedDict, total=False):
+    """The keyword arguments of `Election.campaign` that can't make an acquire return `None`."""
 
     ttl: Duration | None
+    watchdog: bool
+    yield_to: YieldTo
+    yield_after: Duration
+
+
+class _LeaseOptions(_CampaignOptions, total=False):
+    """Those of `Cluster.lock`."""
+
     metadata: str | bytes
     shared: bool
     permits: int | None
     lock_delay: Duration
     renew: bool
-    watchdog: bool
     retry_failed: bool
     program: str | None
 
@@ -146,6 +154,8 @@ class Cluster:
         retry_failed: bool = False,
         program: str | None = None,
         watchdog: bool = False,
+        yield_to: YieldTo = False,
+        yield_after: Duration = 1.0,
         **unknown: NoReturn,
     ) -> Lock:
         """A lock on the name. `with`, `async with` and `acquire` get a lease on it. It is also a decorator.
@@ -166,6 +176,13 @@ class Cluster:
           process. Give threads that work independently different values.
         - `watchdog`: before anybody else gets the lease, the program has given it up, or this process has been killed.
           For storage that checks no tokens, such as an embedded database.
+        - `yield_to`: `True` lets any waiter set `Lease.recalled`. A function lets only the waiters do so for which it
+          returns true, as in `lambda waiter: waiter.metadata == b"main"`; the release then hands the lease to that
+          waiter's agent or client. The function is called once for each waiter, in a thread of its own.
+        - `yield_after`: for how many seconds after the grant no waiter recalls the lease.
+
+        A recall by a waiter is only a request: the lease stays valid, and no task is cancelled. Close the database, and
+        leave the block.
 
         With a watchdog, a lease without a renewal is lost at about 70 % of its ttl, and SIGKILL follows at about 85 %.
         Only `release`, a successful `transfer` and the end of the block prevent that, so **release a lost lease, too.**
@@ -185,6 +202,7 @@ class Cluster:
             "lock_delay": seconds(lock_delay),
             "renew": renew,
             "watchdog": watchdog,
+            **yield_options(yield_to, yield_after),
             "once_per": seconds(once_per),
             "retry_failed": retry_failed,
             "program": _program_of_run() if program is None else checked_name_type(program, "`program`"),
@@ -218,7 +236,7 @@ class Cluster:
 
         The subtree `src` covers the name `src`, and all names that begin with `src/`. The lock holds nothing while it
         waits, so programs that hold one such lock at a time can't deadlock. The options are those of `lock`, but an
-        acquire raises `Rejected` for `permits`, `lock_delay` and `once_per`, which belong to one name.
+        acquire raises `Rejected` for `permits`, `lock_delay`, `once_per` and `yield_to`, which belong to one name.
         """
         checked = Names.of(names, subtrees)
         return self.lock(checked.first, **options)._with_names(checked)
@@ -511,18 +529,25 @@ class Election:
 
     @overload
     def campaign(
-        self, proposal: str | bytes = b"", *, blocking_timeout: None = None, watchdog: bool = False
+        self, proposal: str | bytes = b"", *, blocking_timeout: None = None, **options: Unpack[_CampaignOptions]
     ) -> _BlockingLock: ...
     @overload
     def campaign(
-        self, proposal: str | bytes = b"", *, blocking_timeout: Duration | None = None, watchdog: bool = False
+        self,
+        proposal: str | bytes = b"",
+        *,
+        blocking_timeout: Duration | None = None,
+        **options: Unpack[_CampaignOptions],
     ) -> Lock: ...
     def campaign(
         self,
         proposal: str | bytes = b"",
         *,
         blocking_timeout: Duration | None = None,
+        ttl: Duration | None = None,
         watchdog: bool = False,
+        yield_to: YieldTo = False,
+        yield_after: Duration = 1.0,
         **unknown: NoReturn,
     ) -> Lock:
         """A lock whose holder is the leader. Others see the proposal, such as an address.
@@ -531,7 +556,15 @@ class Election:
         wait: a campaign that is never used gets a warning. The options are those of `lock`.
         """
         refuse_keywords("campaign", unknown)
-        lock = self._cluster.lock(self._name, metadata=proposal, blocking_timeout=blocking_timeout, watchdog=watchdog)
+        lock = self._cluster.lock(
+            self._name,
+            metadata=proposal,
+            blocking_timeout=blocking_timeout,
+            ttl=ttl,
+            watchdog=watchdog,
+            yield_to=yield_to,
+            yield_after=yield_after,
+        )
         return lock._as_campaign()
 
     def leader(self) -> Leader | None:

@@ -91,6 +91,14 @@ class Lease:
         """An event that is set when the lease has ended."""
         return Lost(self._native, self._users)
 
+    @property
+    def recalled(self) -> Recalled:
+        """An event that is set when the work should end: the lease has ended, or its holder is asked to give it back.
+
+        A waiter asks that of a lock with `yield_to`, and the group asks it of a shard. Then the lease is still valid.
+        """
+        return Recalled(self._native, self._users)
+
     def extend(self) -> None:
         """Renews the lease now, so that it is valid for another ttl. Only necessary with `renew=False`."""
         self._users.add_checking_thread()
@@ -305,3 +313,30 @@ class Lost:
     async def _wait(self) -> None:
         if not self.is_set():
             await _events.result(self._native.lost())
+
+
+class Recalled:
+    """An event that is set when a lease should be given back. `await` waits for it in asyncio."""
+
+    def __init__(self, native: _native.Lease, users: LeaseUsers) -> None:
+        self._native = native
+        self._users = users
+
+    def is_set(self) -> bool:
+        """Whether the lease is recalled, or has ended."""
+        self._users.add_checking_thread()
+        return self._native.is_recalled()
+
+    def wait(self, timeout: Duration | None = None) -> bool:
+        """Waits for the recall, at most `timeout` seconds. Returns whether it has come."""
+        self._users.add_checking_thread()
+        with suppress(LeaseLost, TimeoutError):
+            _events.wait(self._native.recalled(), timeout_seconds(timeout))
+        return self.is_set()
+
+    def __await__(self) -> Generator[Any, None, None]:
+        return self._wait().__await__()
+
+    async def _wait(self) -> None:
+        if not self.is_set():
+            await _events.result(self._native.recalled())

@@ -22,6 +22,7 @@ from ._lease import Lease
 from ._names import Names
 from ._owners import Mode, Owner
 from ._task_guard import TaskGuard
+from ._yielding import start_testing_waiters
 
 _Function = TypeVar("_Function", bound=Callable[..., Any])
 
@@ -306,6 +307,8 @@ class _Attempt:
         self._lease._is_exclusive = not self._lock._mode.shared and self._lock._mode.permits is None
         self._lease._users.add_acquirer(self._owner, has_block=has_block)
         self._owner.record(self._lease, self._lock._mode, has_block=has_block)
+        if callable(test := self._lock._options["yield_to"]):
+            start_testing_waiters(self.granted, test)
         return self._lease
 
     def hold(self) -> Lease:

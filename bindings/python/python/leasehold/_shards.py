@@ -4,18 +4,13 @@ from __future__ import annotations
 
 import operator
 import sys
-from collections.abc import Generator
-from contextlib import suppress
 from types import TracebackType
-from typing import Any
 
 from . import _native, _orphaned_leases
-from ._arguments import Duration, timeout_seconds
 from ._coroutines import begins_even_if_cancelled
-from ._errors import LeaseLost, Rejected
+from ._errors import Rejected
 from ._events import result, wait
 from ._lease import Lease
-from ._lease_users import LeaseUsers
 from ._owners import Owner
 from ._reports import Worker
 from ._watch import _Stream
@@ -59,11 +54,6 @@ class Shard(Lease):
         assert self._native.shard_index is not None
         return self._native.shard_index
 
-    @property
-    def recalled(self) -> Recalled:
-        """An event that is set when the worker is asked to give the shard back, or when its lease has ended."""
-        return Recalled(self._native, self._users)
-
     def _begin_release(self, exit_code: int) -> _native.Call[None]:
         # The exception may be an error before a `finally`, or the end of a batch, as with `queue.Empty`.
         is_handling = sys.exc_info()[1] is not None
@@ -71,33 +61,6 @@ class Shard(Lease):
 
     def __repr__(self) -> str:
         return f"<leasehold.Shard {self.name!r} token={self._native.token} owned={self._native.remaining() > 0}>"
-
-
-class Recalled:
-    """An event that is set when a shard must be given back. `await` waits for it in asyncio."""
-
-    def __init__(self, native: _native.Lease, users: LeaseUsers) -> None:
-        self._native = native
-        self._users = users
-
-    def is_set(self) -> bool:
-        """Whether the shard is recalled, or its lease has ended."""
-        self._users.add_checking_thread()
-        return self._native.is_recalled()
-
-    def wait(self, timeout: Duration | None = None) -> bool:
-        """Waits for the recall, at most `timeout` seconds. Returns whether it has come."""
-        self._users.add_checking_thread()
-        with suppress(LeaseLost, TimeoutError):
-            wait(self._native.recalled(), timeout_seconds(timeout))
-        return self.is_set()
-
-    def __await__(self) -> Generator[Any, None, None]:
-        return self._wait().__await__()
-
-    async def _wait(self) -> None:
-        if not self.is_set():
-            await result(self._native.recalled())
 
 
 class ShardWorker(_Stream[Shard]):

@@ -128,7 +128,14 @@ class TestCluster:
         return self._agents[index]
 
     def close(self) -> None:
-        """Closes the clients, and stops the agents."""
+        """Closes the clients, and stops the agents. Then it disarms the watchdogs of their leases.
+
+        So a lease that a failed test has left behind doesn't kill the other tests. `kill` and `restart` disarm nothing.
+        """
+        # Closing a client can take seconds, and the kill doesn't wait for that.
+        if self._native.has_armed_watchdog():
+            wait(self._native.close())
+
         self.heal()  # A client that is cut off would try for a while to release its leases.
         for client in self._clients:
             client.close()

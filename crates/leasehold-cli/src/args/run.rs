@@ -91,7 +91,12 @@ fit before the expiry. On systems other than Linux, descendants that leave the
 process group are not reached, processes that the command leaves behind get no
 grace period, and a command that becomes a daemon doesn't keep the lease.
 If all processes are paused together, as in a frozen container, the command can
-wake up and write after its successor. Only a fence stops that write.
+wake up and write after its successor. A fence stops that write, and so does
+--watchdog: a timer of the kernel then kills the command before the lease ends.
+That kill doesn't reach the command's children, so a script must start the
+writer with exec. Nor does it reach a command that has changed its user or
+group, or a set-user-id program. A command that cgroup v1 has frozen is killed
+only at the thaw, and can run for a moment before.
 
 Other users: `run` can't end processes of another user. So it refuses sudo, su,
 doas and pkexec as the command. Use `sudo leasehold run …` instead. If a script
@@ -246,6 +251,12 @@ pub(crate) struct RunArgs {
     /// It applies when the command must end [default: 3/16 of the ttl, at most 4.5s]
     #[arg(long, value_parser = parse_duration, value_name = "DURATION", help_heading = COMMAND)]
     pub(crate) grace: Option<Duration>,
+    /// Kill it in time even if `run` is frozen, too
+    ///
+    /// For an embedded database, which checks no tokens. A timer of the kernel kills the command before the lease ends, but
+    /// not its children. Needs Linux
+    #[arg(long, help_heading = COMMAND)]
+    pub(crate) watchdog: bool,
     /// Don't end the processes that it leaves behind
     ///
     /// They go on without the lease, as with flock -o

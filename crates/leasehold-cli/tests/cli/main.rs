@@ -68,6 +68,7 @@ mod replicas;
 mod revoke;
 mod run;
 mod run_under_load;
+mod run_watchdog;
 mod secret;
 mod sets;
 mod signal_exit;

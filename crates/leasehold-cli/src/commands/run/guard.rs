@@ -29,12 +29,12 @@
 //!
 //! The command outlives the lease if `run` and the guard are killed or stopped together, or if the machine is too
 //! loaded to run either. On systems other than Linux, processes that leave the group (`setsid`) are not reached. Only
-//! storage that checks tokens protects against that.
+//! storage that checks tokens protects against that, or, for the command without its children, `--watchdog` (`watchdog.rs`).
 //!
 //! # Rejected alternatives
 //!
-//! - *PR_SET_PDEATHSIG*: it needs code between fork and exec, reaches only the command and not its descendants, and
-//!   does nothing while `run` is stopped.
+//! - *PR_SET_PDEATHSIG instead of a guard*: it reaches only the command and not its descendants, and does nothing while
+//!   `run` is stopped.
 //! - *The command as a child of `run`*: if `run` were killed, no process could find descendants that left the group.
 
 use std::{
@@ -64,6 +64,7 @@ use super::{
     process_group::ProcessGroup,
     process_tree::{ProcessTree, become_subreaper},
     terminal::{self, Terminal},
+    watchdog::{self, KillTimer},
 };
 use crate::{
     args::GuardArgs,
@@ -74,6 +75,9 @@ use crate::{
 
 /// The hidden command that starts a guard.
 pub(crate) const COMMAND: &str = "__guard";
+/// The hidden command by which a guard with a watchdog starts the command.
+#[cfg(target_os = "linux")]
+pub(crate) const EXEC_COMMAND: &str = "__exec";
 
 /// The longest sleep between two readings of the clock. Timers don't count the time in which the machine is suspended,
 /// and NTP can make them slower; the clock is right.
@@ -156,7 +160,16 @@ pub(crate) async fn guard(args: GuardArgs) -> Result<(), CliError> {
         to_run.send(FromGuard::TooLate);
         return Ok(());
     }
-    let command = match start(&args.command, streams) {
+
+    // Before the command, so that it never runs without the timer.
+    let mut watchdog = match Watchdog::arm(args.watchdog, deadline, margin) {
+        Ok(watchdog) => watchdog,
+        Err(error) => {
+            to_run.send(FromGuard::NoTimer(error.raw_os_error().unwrap_or(0)));
+            return Ok(());
+        }
+    };
+    let command = match start(&args, streams) {
         Ok(command) => command,
         Err(error) => {
             to_run.send(FromGuard::NotStarted(error.raw_os_error().unwrap_or(0)));
@@ -182,7 +195,7 @@ pub(crate) async fn guard(args: GuardArgs) -> Result<(), CliError> {
         margin: margin + tree.scan_time().min(margin),
     };
     let reason = loop {
-        let reason = guard.wait().await;
+        let reason = guard.wait(&mut watchdog).await;
         if !matches!(reason, Reason::Exited) {
             break reason;
         }
@@ -206,11 +219,13 @@ pub(crate) async fn guard(args: GuardArgs) -> Result<(), CliError> {
     // If the system can't list the processes, don't wait for the grace period after an ordinary exit.
     let skip_grace = matches!(reason, Reason::Exited) && !can_scan;
     let grace = if skip_grace { Duration::ZERO } else { grace };
-    terminate(&mut tree, (SystemClock.now() + grace).min(guard.deadline - guard.margin)).await;
+    let until = (SystemClock.now() + grace).min(guard.deadline - guard.margin);
+    terminate(&mut tree, until, || watchdog.postpone(guard.deadline)).await;
     if matches!(reason, Reason::RunIsGone) {
         terminal::restore(group, &owners);
     }
     tree.kill(&owners);
+    drop(watchdog);
     let all_gone = async {
         while tree.kill_one_by_one() {
             sleep(EXIT_CHECK_INTERVAL).await;
@@ -222,20 +237,58 @@ pub(crate) async fn guard(args: GuardArgs) -> Result<(), CliError> {
     Ok(())
 }
 
-fn start(command: &[OsString], streams: [OwnedFd; 3]) -> std::io::Result<Pid> {
-    let [program, args @ ..] = command else { return Err(std::io::ErrorKind::NotFound.into()) };
+/// The timer of `--watchdog`. Without that flag, it does nothing.
+struct Watchdog {
+    timer: Option<KillTimer>,
+    /// The kill comes this long before the deadline at the latest. A guard that runs has killed all processes before.
+    margin: Duration,
+}
+
+impl Watchdog {
+    fn arm(is_wanted: bool, deadline: Moment, guard_margin: Duration) -> std::io::Result<Self> {
+        let margin = guard_margin / 2;
+        if !is_wanted {
+            return Ok(Self { timer: None, margin });
+        }
+
+        let mut timer = KillTimer::new()?;
+        timer.set(deadline - margin)?;
+        Ok(Self { timer: Some(timer), margin })
+    }
+
+    fn postpone(&mut self, deadline: Moment) {
+        if let Some(timer) = &mut self.timer {
+            // After a failure, the earlier time stays.
+            let _ = timer.set(deadline - self.margin);
+        }
+    }
+}
+
+pub(super) fn command_with_streams(words: &[OsString], streams: [OwnedFd; 3]) -> std::io::Result<Command> {
+    let [program, args @ ..] = words else { return Err(std::io::ErrorKind::NotFound.into()) };
     let [stdin, stdout, stderr] = streams.map(Stdio::from);
-    let child = Command::new(program).args(args).stdin(stdin).stdout(stdout).stderr(stderr).spawn()?;
+    let mut command = Command::new(program);
+    command.args(args).stdin(stdin).stdout(stdout).stderr(stderr);
+    Ok(command)
+}
+
+fn start(args: &GuardArgs, streams: [OwnedFd; 3]) -> std::io::Result<Pid> {
+    let child = if args.watchdog {
+        watchdog::start(&args.command, streams)?
+    } else {
+        command_with_streams(&args.command, streams)?.spawn()?
+    };
     let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
     pid.ok_or_else(|| std::io::ErrorKind::InvalidData.into())
 }
 
 /// Asks all processes to end, and waits until they have, or until this moment.
-async fn terminate(tree: &mut ProcessTree, until: Moment) {
+async fn terminate(tree: &mut ProcessTree, until: Moment, mut postpone_kill: impl FnMut()) {
     if tree.is_alive() != Some(false) {
         tree.terminate();
     }
     while tree.is_alive() != Some(false) && SystemClock.now() < until {
+        postpone_kill();
         sleep(until.since(SystemClock.now()).min(EXIT_CHECK_INTERVAL)).await;
     }
 }
@@ -282,8 +335,10 @@ struct Guard {
 
 impl Guard {
     /// Resolves when the processes of the command have to end.
-    async fn wait(&mut self) -> Reason {
+    async fn wait(&mut self, watchdog: &mut Watchdog) -> Reason {
         loop {
+            watchdog.postpone(self.deadline);
+
             // Checked first, so that many events can't delay it.
             if self.is_deadline_near() {
                 self.to_run.send(FromGuard::DeadlineNear);

@@ -2,9 +2,12 @@
 
 use std::{
     io,
-    os::{fd::OwnedFd, unix::net::UnixStream as StdUnixStream},
+    os::{
+        fd::{AsFd as _, OwnedFd},
+        unix::{net::UnixStream as StdUnixStream, process::CommandExt as _},
+    },
     path::Path,
-    process::Stdio,
+    process::{Command, Stdio},
     time::Duration,
 };
 
@@ -13,7 +16,7 @@ use rustix::process::Signal;
 use tokio::{
     io::{AsyncBufReadExt as _, BufReader, Lines},
     net::{UnixStream, unix::OwnedReadHalf},
-    process::{Child, Command},
+    process::Child,
 };
 
 use super::{
@@ -71,11 +74,12 @@ impl GuardHandle {
         let parent_group = rustix::process::getppid().and_then(ProcessGroup::of);
         let terminal_owners =
             [ProcessGroup::own(), parent_group].map(|group| group.map_or(0, ProcessGroup::raw_id));
-        let mut process = this_program()
+        let mut process = tokio::process::Command::from(this_program())
             .arg(guard::COMMAND)
             .args(["--grace-ms", &grace.as_millis().to_string()])
             .args(["--margin-ms", &margin.as_millis().to_string()])
             .args(args.leave_running.then_some("--leave-running"))
+            .args(args.watchdog.then_some("--watchdog"))
             .args(takes_terminal.then_some("--take-terminal"))
             .args(["--terminal-owners", &terminal_owners.map(|id| id.to_string()).join(","), "--"])
             .args(&args.command)
@@ -114,7 +118,9 @@ impl GuardHandle {
     pub(super) async fn start_command(&mut self, lease: &Lease, args: &RunArgs) -> Result<(), CliError> {
         let now = SystemClock.now();
         self.deadline = now + lease.remaining();
-        send_with_streams(self.to_guard.socket(), ToGuard::Deadline(self.deadline))
+        let streams = (io::stdin(), io::stdout(), io::stderr());
+        let streams = [streams.0.as_fd(), streams.1.as_fd(), streams.2.as_fd()];
+        send_with_streams(self.to_guard.socket(), ToGuard::Deadline(self.deadline), streams)
             .map_err(|error| guard_error(&error))?;
         // After this time, the command could run beyond the end of the lease unnoticed.
         let within = START_TIMEOUT.min(self.time_until_overdue());
@@ -122,6 +128,7 @@ impl GuardHandle {
         match answer.and_then(Result::ok).flatten().and_then(|line| line.parse().ok()) {
             Some(FromGuard::Started) => Ok(()),
             Some(FromGuard::NotStarted(errno)) => Err(start_error(args, errno)),
+            Some(FromGuard::NoTimer(errno)) => Err(timer_error(errno)),
             Some(FromGuard::TooLate) => Err(too_late(lease)),
             _ if self.time_until_overdue().is_zero() => Err(too_late(lease)),
             _ => Err(guard_error(&io::ErrorKind::TimedOut.into())),
@@ -239,7 +246,7 @@ fn lines(names: &[Name]) -> String {
 }
 
 /// Runs this program once more, even if an upgrade has replaced its file: waiting for a lease can take days.
-fn this_program() -> Command {
+pub(super) fn this_program() -> Command {
     // On Linux, this is the running program, even if its file was replaced or deleted. Other systems need the path.
     const RUNNING_PROGRAM: &str = "/proc/self/exe";
     if cfg!(target_os = "linux") && Path::new(RUNNING_PROGRAM).exists() {
@@ -252,6 +259,12 @@ fn this_program() -> Command {
 
 fn guard_error(error: &io::Error) -> CliError {
     CliError::new(format!("the command was not started, because its guard process failed: {error}"))
+}
+
+fn timer_error(errno: i32) -> CliError {
+    CliError::new("the command was not started, because the system has refused the timer of its watchdog")
+        .because(io::Error::from_raw_os_error(errno))
+        .help("raise the limit for pending signals (`ulimit -i`), and allow the system calls timer_create and timer_settime")
 }
 
 fn too_late(lease: &Lease) -> CliError {

@@ -48,6 +48,8 @@ pub(super) enum FromGuard {
     Started,
     /// The system could not start the command, with this error number.
     NotStarted(i32),
+    /// The system has refused the timer of the watchdog, with this error number.
+    NoTimer(i32),
     /// The guard has not started the command, because the deadline is too near.
     TooLate,
     /// A process of the command wants to use the terminal.
@@ -104,6 +106,7 @@ impl fmt::Display for FromGuard {
         match self {
             Self::Started => f.write_str("started"),
             Self::NotStarted(errno) => write!(f, "not-started {errno}"),
+            Self::NoTimer(errno) => write!(f, "no-timer {errno}"),
             Self::TooLate => f.write_str("too-late"),
             Self::WantsTerminal => f.write_str("wants-terminal"),
             Self::StopRequested => f.write_str("stop-requested"),
@@ -128,6 +131,7 @@ impl FromStr for FromGuard {
         Ok(match kind {
             "started" => Self::Started,
             "not-started" => Self::NotStarted(number),
+            "no-timer" => Self::NoTimer(number),
             "too-late" => Self::TooLate,
             "wants-terminal" => Self::WantsTerminal,
             "stop-requested" => Self::StopRequested,
@@ -194,10 +198,12 @@ impl Sender {
     }
 }
 
-/// Sends the first message to the guard, together with this process's standard streams.
-pub(super) fn send_with_streams(socket: impl AsFd, message: ToGuard) -> io::Result<()> {
-    let (stdin, stdout, stderr) = (io::stdin(), io::stdout(), io::stderr());
-    let streams: [BorrowedFd<'_>; STREAMS] = [stdin.as_fd(), stdout.as_fd(), stderr.as_fd()];
+/// Sends the first message on a socket, together with the streams that the command will have.
+pub(super) fn send_with_streams(
+    socket: impl AsFd,
+    message: impl fmt::Display,
+    streams: [BorrowedFd<'_>; STREAMS],
+) -> io::Result<()> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(STREAMS))];
     let mut control = SendAncillaryBuffer::new(&mut space);
     control.push(SendAncillaryMessage::ScmRights(&streams));
@@ -208,7 +214,7 @@ pub(super) fn send_with_streams(socket: impl AsFd, message: ToGuard) -> io::Resu
 }
 
 /// Receives the first message and the streams that the command will have. `None` if anything is wrong with them.
-pub(super) fn receive_with_streams(socket: impl AsFd) -> Option<(ToGuard, [OwnedFd; STREAMS])> {
+pub(super) fn receive_with_streams<M: FromStr>(socket: impl AsFd) -> Option<(M, [OwnedFd; STREAMS])> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(STREAMS))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
     let mut bytes = [0; FIRST_MESSAGE_BYTES_MAX];
@@ -246,6 +252,7 @@ mod tests {
         for message in [
             FromGuard::Started,
             FromGuard::NotStarted(2),
+            FromGuard::NoTimer(11),
             FromGuard::TooLate,
             FromGuard::WantsTerminal,
             FromGuard::StopRequested,

@@ -11,6 +11,7 @@
 //! | the lease is revoked or transferred | the guard, on request | the same, at once |
 //! | the lease has expired already | `run` | SIGKILL |
 //! | the guard is killed, or stopped until the deadline is near | `run` | SIGKILL |
+//! | `run` and the guard are stopped together | with `--watchdog`, the kernel | SIGKILL, but not to the command's children |
 //! | the command exits and leaves processes behind | the guard | SIGTERM, then SIGKILL |
 //!
 //! A command that becomes a daemon has not ended: the lease is kept, and the guard goes on with the daemon. With
@@ -37,6 +38,7 @@
 //! | `exit.rs` | ends `run` with an exit code, or by a signal |
 //! | `reporter.rs` | reports on standard error |
 //! | `guard.rs` | the guard process |
+//! | `watchdog.rs` | `--watchdog`, for a guard that is frozen |
 //! | `guard_handle.rs`, `guard_protocol.rs` | the guard as `run` sees it, and their messages |
 //! | `process_tree.rs`, `process_group.rs`, `terminal.rs` | the command's processes, and the terminal that they may need |
 
@@ -56,6 +58,8 @@ mod skipped_tick;
 mod supervisor;
 mod terminal;
 mod time_limit;
+#[cfg_attr(not(target_os = "linux"), path = "no_watchdog.rs")]
+pub(crate) mod watchdog;
 
 use std::{
     ffi::{OsStr, OsString},
@@ -117,6 +121,10 @@ async fn acquire_and_run(mut args: RunArgs, reporter: &Reporter) -> Result<Exit,
     let outer_program = nesting::outer_program()?;
     if args.ttl.is_some_and(|ttl| ttl.is_zero()) {
         return Err(CliError::usage("a ttl of 0 is too short").help("try --ttl 10s, or leave --ttl out"));
+    }
+    if args.watchdog && !cfg!(target_os = "linux") {
+        return Err(CliError::usage("--watchdog needs a timer that only Linux has")
+            .help("run the command on Linux, or protect its storage with a fence"));
     }
     check_user(&args.command)?;
     args.no_wait |= args.wait.is_some_and(|wait| wait.is_zero());

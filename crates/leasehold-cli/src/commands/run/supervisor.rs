@@ -90,6 +90,11 @@ pub(super) async fn supervise(
     };
     let started = supervisor.guard.start_command(lease, args).await;
     if started.is_ok() {
+        if args.watchdog {
+            tracing::info!(
+                "a watchdog is armed: the kernel kills the command with SIGKILL if its lease is not renewed"
+            );
+        }
         supervisor.wait(client, signals).await;
     }
     supervisor.guard.end_all().await;
@@ -105,7 +110,7 @@ pub(super) async fn supervise(
         let _ = select2(supervisor.guard.wait_for_survivors(lease), termination_signal(signals, args)).await;
     }
     Outcome {
-        exit_code: started.and_then(|()| supervisor.exit_code()),
+        exit_code: started.and_then(|()| supervisor.exit_code(args.watchdog)),
         survivors: supervisor.guard.survivors(),
         typed: supervisor.typed,
     }
@@ -346,12 +351,17 @@ impl Supervisor<'_> {
         }
     }
 
-    fn exit_code(&self) -> Result<u8, CliError> {
+    fn exit_code(&self, has_watchdog: bool) -> Result<u8, CliError> {
         if self.is_lost {
             return Ok(LEASE_LOST);
         }
         if let Err(lost) = self.lease.check() {
             self.reporter.lost(&format!("{}; the command was ended", describe_error(lost)));
+            return Ok(LEASE_LOST);
+        }
+        if has_watchdog && self.exit_code.is_none() {
+            self.reporter
+                .lost("the watchdog has killed the command, because its guard process was frozen or killed");
             return Ok(LEASE_LOST);
         }
         self.exit_code.ok_or_else(|| {

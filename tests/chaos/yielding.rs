@@ -1,0 +1,203 @@
+//! A waiter recalls a holder that yields, and gets the name next. `watchdog/turns.rs` has the same with faults.
+
+use std::{
+    cell::RefCell,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use leasehold::{
+    AcquireError, ClusterHandle, Error, Leadership, Lease, LeaseRequest, Mode, RaftLease, TransferError,
+    TransferTo, WriteLeaseProvider as _,
+    chaos::{ClientTask, Sim},
+    leases::Waiters,
+};
+
+use crate::{MS, S};
+
+const NAME: &str = "db";
+const TTL: Duration = Duration::from_secs(10);
+/// A few messages and commits.
+const MOMENT: Duration = Duration::from_millis(100);
+
+fn main_site() -> Waiters {
+    Waiters::matching(|waiter| waiter.metadata == "main")
+}
+
+/// Returns when the request is in the queue.
+async fn queue(sim: &Sim, request: LeaseRequest) -> ClientTask<Lease> {
+    let waiter = sim.spawn_on(0, async move { request.acquire().await.unwrap() });
+    sim.sleep(MOMENT).await;
+    waiter
+}
+
+async fn holder(cluster: &ClusterHandle) -> String {
+    cluster.holder(NAME).await.unwrap().unwrap().agent.to_string()
+}
+
+#[test]
+fn waiter_recalls_only_after_the_shortest_holding_time_and_only_a_lease_that_yields() {
+    let script = async |sim: Sim| {
+        let agent = sim.ready(0).await;
+        let client = sim.client(1, "client").connect().await.unwrap();
+        let cases = [
+            (agent.lease(NAME).yield_to(Waiters::any()), S),
+            (client.lease(NAME).yield_to(Waiters::any().after(3 * S)), 3 * S),
+            (client.lease_any([NAME, "other"]).yield_to(Waiters::any()), S),
+            (agent.lease(NAME).mode(Mode::Shared).yield_to(Waiters::any()), S),
+        ];
+        for (request, holding_time) in cases {
+            let lease = request.acquire().await.unwrap();
+            let granted = sim.now();
+            let next = queue(&sim, sim.ready(2).await.lease(NAME)).await;
+            lease.recalled().await;
+            assert!((holding_time..holding_time + MOMENT).contains(&(sim.now() - granted)));
+            drop(lease);
+
+            let next = next.await.unwrap();
+            let last = queue(&sim, agent.lease(NAME)).await;
+            sim.sleep(3 * S).await;
+            assert!(!next.is_recalled());
+            drop(next);
+            last.await.unwrap().release().await.unwrap();
+        }
+    };
+    Sim::builder().run(script).unwrap();
+}
+
+#[test]
+fn holder_that_ignores_a_yield_keeps_its_lease_and_its_life() {
+    let script = async |sim: Sim| {
+        let request = sim.ready(0).await.lease(NAME).watchdog().grace_period(S).yield_to(Waiters::any());
+        let lease = request.acquire().await.unwrap();
+        let _other_name = sim.ready(1).await.acquire("db-2").await.unwrap();
+        let _other_waiter = queue(&sim, sim.ready(1).await.lease("db-2")).await;
+        sim.sleep(2 * S).await;
+        assert!(!lease.is_recalled());
+
+        let _next = queue(&sim, sim.ready(1).await.lease(NAME)).await;
+        assert!(lease.is_recalled());
+        sim.sleep(2 * TTL).await;
+        assert!(lease.check().is_ok() && sim.has_process(0));
+    };
+    Sim::builder().run(script).unwrap();
+}
+
+#[test]
+fn preferred_waiter_passes_the_others_also_from_the_end_of_a_long_queue() {
+    let tested = Arc::new(Mutex::new(0));
+    let script = async |sim: Sim| {
+        let agent = sim.ready(0).await;
+        let tested = tested.clone();
+        let waiters = Waiters::matching(move |waiter| {
+            *tested.lock().unwrap() += 1;
+            waiter.metadata == "main"
+        });
+
+        // The preferred waiter is there before the grant.
+        let first = agent.acquire(NAME).await.unwrap();
+        let second = queue(&sim, agent.lease(NAME).yield_to(waiters)).await;
+        let standby = sim.ready(1).await;
+        for _ in 0..100 {
+            drop(sim.spawn_on(0, standby.lease(NAME).acquire()));
+        }
+        sim.sleep(S).await;
+        let preferred = queue(&sim, sim.ready(2).await.lease(NAME).metadata("main")).await;
+        drop(first);
+
+        let second = second.await.unwrap();
+        second.recalled().await;
+        second.release().await.unwrap();
+        assert_eq!(holder(&agent).await, "agent-2");
+        preferred.await.unwrap().check().unwrap();
+    };
+    Sim::builder().run(script).unwrap();
+    assert_eq!(*tested.lock().unwrap(), 101);
+}
+
+#[test]
+fn first_waiter_gets_the_name_if_the_preferred_one_has_gone() {
+    let script = async |sim: Sim| {
+        let agent = sim.ready(0).await;
+        let lease = agent.lease(NAME).yield_to(main_site()).acquire().await.unwrap();
+        let _standby = queue(&sim, sim.ready(1).await.lease(NAME)).await;
+        sim.sleep(2 * S).await;
+        assert!(!lease.is_recalled());
+
+        // The lease that a failed transfer returns yields, too.
+        let nobody = TransferTo::Agent(leasehold::AgentName::new("nobody").unwrap());
+        let Err(TransferError::NoSuchWaiter { lease, .. }) = lease.transfer(nobody).await else { panic!() };
+        let impatient = sim.ready(2).await.lease(NAME).metadata("main").wait_at_most(2 * S);
+        impatient.acquire().await.unwrap_err();
+        assert!(lease.is_recalled());
+
+        lease.release().await.unwrap();
+        assert_eq!(holder(&agent).await, "agent-1");
+    };
+    Sim::builder().run(script).unwrap();
+}
+
+#[test]
+fn leader_hands_over_after_its_last_clone_and_campaigns_again() {
+    let script = async |sim: Sim| {
+        let agent = sim.ready(0).await;
+        let election = agent.election(NAME).unwrap().ttl(3 * S).watchdog().yield_to(main_site());
+        let terms = RefCell::new(0);
+        let work = async |leadership: Arc<Leadership>| {
+            *terms.borrow_mut() += 1;
+            if *terms.borrow() == 2 {
+                return leadership.lease().ttl();
+            }
+            leadership.recalled().await;
+
+            // This clone outlasts the grace period and the ttl.
+            let task_sim = sim.clone();
+            drop(sim.spawn_on(0, async move {
+                task_sim.sleep(5 * S).await;
+                assert!(leadership.is_leader());
+            }));
+            Duration::ZERO
+        };
+        let other = async {
+            sim.sleep(2 * S).await;
+            let began = sim.now();
+            let leadership = sim.ready(1).await.election(NAME).unwrap().campaign("main").await.unwrap();
+            assert!((5 * S..5 * S + MOMENT).contains(&(sim.now() - began)));
+            leadership.resign().await.unwrap();
+        };
+
+        let (result, ()) = futures_util::join!(election.lead_gracefully("", 100 * MS, &work), other);
+        assert_eq!(result.unwrap(), 3 * S);
+        assert!(sim.has_process(0));
+    };
+    Sim::builder().run(script).unwrap();
+}
+
+#[test]
+fn request_that_cannot_yield_is_refused_with_a_remedy() {
+    fn assert_refused(error: impl Into<Error>, remedy: &str) {
+        let error = error.into();
+        assert!(matches!(error, Error::Acquire(AcquireError::Refused { .. })), "{error}");
+        assert!(error.to_string().contains(remedy), "{error}");
+    }
+
+    let script = async |sim: Sim| {
+        let agent = sim.ready(0).await;
+        for (request, remedy) in [
+            (agent.lease_all([NAME, "other"]), "one name"),
+            (agent.lease_subtree(NAME), "one name"),
+            (agent.lease(NAME).once_per(S), "run to its end"),
+        ] {
+            assert_refused(request.yield_to(Waiters::any()).acquire().await.unwrap_err(), remedy);
+        }
+
+        let provider = RaftLease::new(&agent, NAME).unwrap().yield_to(Waiters::any());
+        assert_refused(provider.acquire().await.unwrap_err(), "Access");
+
+        let election = agent.election(NAME).unwrap();
+        for election in [election.clone().watchdog(), election.yield_to(Waiters::any())] {
+            assert_refused(election.lead_while("", async |_| ()).await.unwrap_err(), "lead_gracefully");
+        }
+    };
+    Sim::builder().agents(1).run(script).unwrap();
+}

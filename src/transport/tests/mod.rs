@@ -3,6 +3,8 @@
 mod golden_files;
 mod hostile_peer;
 mod in_process;
+#[cfg(feature = "tls")]
+mod key_exchange;
 mod many_clients;
 mod names;
 #[cfg(feature = "chaos")]

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use rustls::{
-    ClientConfig, DistinguishedName, InconsistentKeys, RootCertStore, ServerConfig,
+    ClientConfig, DistinguishedName, InconsistentKeys, NamedGroup, RootCertStore, ServerConfig,
     client::{Resumption, WebPkiServerVerifier, danger::ServerCertVerifier},
     crypto::CryptoProvider,
     pki_types::{CertificateDer, IpAddr, PrivateKeyDer, ServerName, UnixTime},
@@ -29,7 +29,7 @@ use crate::{
     types::{AgentName, Role},
 };
 
-/// The cryptography of all TLS in this library.
+/// The cryptography of TLS with browsers and the servers of other systems, which may demand any key exchange.
 #[allow(
     deprecated,
     reason = "rustls 0.23.48 deprecates ring, which lacks post-quantum algorithms; the alternative needs CMake"
@@ -37,8 +37,19 @@ use crate::{
 pub(crate) fn crypto_provider() -> CryptoProvider {
     let mut provider = rustls::crypto::ring::default_provider();
 
-    // rustls prefers P-384, whose key exchange costs much more. After a failover, all clients connect at once.
-    provider.kx_groups.sort_by_key(|group| group.name() == rustls::NamedGroup::secp384r1);
+    // A client sends a key share only for its first group, and that of P-384 costs much more.
+    provider.kx_groups.sort_by_key(|group| group.name() == NamedGroup::secp384r1);
+    provider
+}
+
+/// The cryptography of TLS between the processes of a cluster.
+///
+/// A server of rustls ranks the key exchanges by itself. If P-384 is offered, it asks for a second hello with that,
+/// which doubles the round trips and the CPU time. After a failover, all agents connect at once. So both sides know
+/// only X25519, which all releases support.
+fn cluster_crypto_provider() -> CryptoProvider {
+    let mut provider = crypto_provider();
+    provider.kx_groups.retain(|group| group.name() == NamedGroup::X25519);
     provider
 }
 
@@ -179,9 +190,9 @@ impl Credentials {
             expiry: ChainExpiry::new(&first.authorities, &first.key.cert, ConnectionSide::Caller),
             client_config: client_config(&authorities, of_secrets.collect(), choice(None))
                 .map_err(unusable)?,
-            server_config: server_config(&authorities, choice(None), ALPN, true).map_err(unusable)?,
+            server_config: server_config(&authorities, choice(None), Listener::Cluster).map_err(unusable)?,
             #[cfg(feature = "http")]
-            http_config: server_config(&authorities, choice(for_browsers), HTTP_ALPN, false)
+            http_config: server_config(&authorities, choice(for_browsers), Listener::Http)
                 .map_err(unusable)?,
             authorities,
             own: own.clone(),
@@ -354,7 +365,7 @@ fn client_config(
     named: Vec<DistinguishedName>,
     choice: Arc<CertificateChoice>,
 ) -> Result<Arc<ClientConfig>, rustls::Error> {
-    let provider: Arc<CryptoProvider> = Arc::new(crypto_provider());
+    let provider: Arc<CryptoProvider> = Arc::new(cluster_crypto_provider());
     let verifier =
         WebPkiServerVerifier::builder_with_provider(Arc::new(authorities.clone()), provider.clone());
     let verifier: Arc<dyn ServerCertVerifier> = verifier.build().map_err(unusable)?;
@@ -370,17 +381,29 @@ fn client_config(
     Ok(Arc::new(client))
 }
 
+/// Whom a configuration of the answering side serves.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Listener {
+    Cluster,
+    #[cfg(feature = "http")]
+    Http,
+}
+
 /// The configuration of the answering side.
 fn server_config(
     authorities: &RootCertStore,
     choice: Arc<CertificateChoice>,
-    protocol: &[u8],
-    needs_certificate: bool,
+    listener: Listener,
 ) -> Result<Arc<ServerConfig>, rustls::Error> {
-    let provider: Arc<CryptoProvider> = Arc::new(crypto_provider());
+    let (provider, protocol) = match listener {
+        Listener::Cluster => (cluster_crypto_provider(), ALPN),
+        #[cfg(feature = "http")]
+        Listener::Http => (crypto_provider(), HTTP_ALPN),
+    };
+    let provider: Arc<CryptoProvider> = Arc::new(provider);
     let verifier =
         WebPkiClientVerifier::builder_with_provider(Arc::new(authorities.clone()), provider.clone());
-    let verifier = if needs_certificate { verifier } else { verifier.allow_unauthenticated() };
+    let verifier = if listener == Listener::Cluster { verifier } else { verifier.allow_unauthenticated() };
     let verifier = verifier.build().map_err(unusable)?;
     let mut server = ServerConfig::builder_with_details(provider, Arc::new(WallClock))
         .with_protocol_versions(&[&TLS13])?
@@ -394,16 +417,4 @@ fn server_config(
 
 fn unusable(error: VerifierBuilderError) -> rustls::Error {
     rustls::Error::General(error.to_string())
-}
-
-#[cfg(test)]
-mod tests {
-    /// A client sends a key share only for its first group. The servers of other systems may demand the others.
-    #[test]
-    fn key_exchange_prefers_x25519() {
-        use rustls::NamedGroup::{X25519, secp256r1, secp384r1};
-
-        let groups = super::crypto_provider().kx_groups;
-        assert_eq!(Vec::from_iter(groups.iter().map(|group| group.name())), [X25519, secp256r1, secp384r1]);
-    }
 }

@@ -90,7 +90,7 @@ from contextlib import closing
 os.chdir({str(tmp_path)!r})
 client = leasehold.connect(addresses)
 sqlite3.connect("orders.db").execute("CREATE TABLE orders (item)")
-{block_with("python", "watchdog=True")}
+{block_with("python", "sqlite3.connect")}
 print(*sqlite3.connect("orders.db").execute("SELECT * FROM orders").fetchone())
 """)
     assert program.line() == "tea"
@@ -153,6 +153,7 @@ lease: leasehold.Lease
 app: Any
 boto3: Any
 connection: Any
+duckdb: Any
 process: Any
 record: Any
 scheduler: Any

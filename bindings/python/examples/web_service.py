@@ -1,4 +1,4 @@
-"""Three replicas of a web service share one SQLite file. Every replica reads, one writes, and the others send it writes.
+"""Three replicas of a web service share one SQLite file. Each reads, one writes, and the others send it writes.
 
     python web_service.py 0    # and 1, and 2, each in a terminal of its own
     curl --retry 10 -H 'Idempotency-Key: 1' -d 'hello' http://127.0.0.1:8001/notes

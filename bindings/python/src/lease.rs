@@ -25,6 +25,7 @@ use crate::{
     call::Call,
     connection::Connection,
     errors::{Failure, lost_by_fork, rejected, to_python},
+    log,
     process::{ProcessBound, lock},
     reports::WaiterFields,
     waiter_tests::WaiterTests,
@@ -305,10 +306,9 @@ impl Lease {
     }
 
     /// For a new user of the lease, whom a close may have missed.
-    fn leave_to_expire_if_closing(&self) {
-        if let Ok(shared) = self.shared.get() {
-            shared.leave_to_expire_if_closing();
-        }
+    fn leave_to_expire_if_closing(&self, py: Python<'_>) -> PyResult<()> {
+        let Ok(shared) = self.shared.get() else { return Ok(()) };
+        log::with_messages(py, || shared.leave_to_expire_if_closing())
     }
 
     /// Ends a lease whose block will never end. That block closes no database either, so a watchdog stays armed, and a lost lease

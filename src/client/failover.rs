@@ -86,7 +86,7 @@ pub(super) struct FailoverClient {
     clock: Arc<dyn Clock>,
     /// These tasks run until the client is closed.
     tasks: Tasks,
-    /// Renewals, releases and cancellations. A closing client waits for them for a while.
+    /// Releases and cancellations. A closing client waits for them for a while.
     lease_tasks: Tasks,
     has_begun_close: AtomicBool,
     /// From the end of the grace periods on.
@@ -281,10 +281,9 @@ impl Requester for FailoverClient {
         patience: Option<Duration>,
     ) -> BoxFuture<'a, Answer> {
         Box::pin(async move {
-            // A closing client still releases its leases.
+            // A closing client still releases its leases, and hands over those that have yielded.
             let is_release =
-                matches!(request, Request::Release { .. } | Request::Cancel { .. } | Request::Batch(_))
-                    && Class::of(request) == Class::Ending;
+                Class::of(request) == Class::Ending && !matches!(request, Request::Revoke { .. });
             if (is_release || !self.closing.load(Ordering::Acquire))
                 && let Either::Second(answer) = runtime::select2(
                     self.tasks.stopping(),

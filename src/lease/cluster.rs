@@ -100,7 +100,7 @@ pub(super) type HeartbeatRecorder = Box<dyn Fn(Token) -> super::Result<()> + Sen
 /// | lease | at a shutdown |
 /// | --- | --- |
 /// | with [`LeaseRequest::grace_period`] | is [recalled](Lease::recalled), and stays valid until the work drops or releases it; after the grace period, it is left to expire |
-/// | after [`Lease::leave_to_expire`] | is left to expire |
+/// | after [`Lease::leave_to_expire`], or lost with a [lock delay](LeaseRequest::lock_delay) | is left to expire |
 /// | with [`LeaseRequest::manual_release`] | is not released, and ends after its ttl or with the next start on this machine |
 /// | a [`LeaseGuard`](crate::write_leases::LeaseGuard) of `RaftLease` | is not released, and ends only after its ttl |
 /// | any other | is released at once |

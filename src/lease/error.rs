@@ -325,7 +325,7 @@ pub enum TransferError {
     #[error(transparent)]
     Lost(#[from] LeaseLost),
     /// *Unknown effect*: the lease may have been transferred. The caller doesn't hold it any more. If it was
-    /// not transferred, it expires within its ttl.
+    /// not transferred, it is released in the background, or expires if it has a watchdog.
     Unknown {
         /// The name.
         name: Name,

@@ -484,7 +484,7 @@ impl Lease {
         let release = PendingRelease::begin(&self.context, name, self.grant.id);
         let release = Command::Release(release, exit_code);
 
-        // After a revocation, the operator chooses the next holder.
+        // A holder that knows of its revocation leaves the choice of the next holder to the operator.
         match self.preferred_successor() {
             Some(successor) if Standing::of(self.state.peek_end().as_ref()) == Standing::Valid => {
                 self.release_after_transfer(successor, release)

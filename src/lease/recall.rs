@@ -19,8 +19,8 @@ impl Lease {
         self.context.renewer.change_release_policy(&self.grant.id, keep);
     }
 
-    /// From now on, neither a release nor a drop frees the name of this lease if it is lost. Only for parts of leasehold that let go of
-    /// a lease while the program's work may go on.
+    /// From now on, neither a release nor a drop frees the name of this lease if it is lost, unless it was revoked. Only for parts of
+    /// leasehold that let go of a lease while the program's work may go on.
     #[doc(hidden)]
     pub fn expire_if_lost(&self) {
         self.context

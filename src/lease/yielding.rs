@@ -19,14 +19,17 @@ use crate::{
     error::ReadError,
     rpc::{ChangeKind, Filter},
     runtime,
-    state_machine::{TransferTo, WaiterInfo},
-    types::{AgentName, Name, limits::TTL_MAX},
+    state_machine::{TransferTo, WAITER_METADATA_BYTES_MAX, WaiterInfo},
+    types::{
+        AgentName, Name,
+        limits::{METADATA_BYTES_MAX, TTL_MAX},
+    },
 };
 
 /// The default of [`Waiters::after`].
 const HOLDING_TIME_MIN: Duration = Duration::from_secs(1);
-/// How many waiters one read asks for. Each may have 4 KiB of metadata.
-const PAGE_LEN: usize = 64;
+/// How many waiters one read gives. The report of a name has all metadata of this many.
+const PAGE_LEN: usize = WAITER_METADATA_BYTES_MAX / METADATA_BYTES_MAX;
 /// The pause after a read of the queue has failed.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
@@ -61,6 +64,8 @@ impl Waiters {
     ///
     /// The test is called once for each waiter, also for those that have waited since before the grant. It runs on a thread for blocking
     /// work, so it delays no renewal. A panic counts as `false`. Waiters for a set are not tested, because no transfer reaches them.
+    ///
+    /// Beyond the first 256 waiters, the holder needs the permission to read all names that begin with its name.
     ///
     /// Two holders that prefer each other take turns for ever. So prefer only waiters that are *better* than this process.
     #[must_use]
@@ -153,7 +158,12 @@ impl Yielding {
         let mut watch = Watch::new(cluster.requester().clone(), filter, 0).with_current_leases();
         let mut last_tested = None;
         while let Some(change) = watch.next().await {
-            if !matches!(change.kind, ChangeKind::Queued { .. } | ChangeKind::CurrentLeases { .. }) {
+            let may_have_new_waiter = match change.kind {
+                ChangeKind::Queued { .. } => Some(change.index) > last_tested,
+                ChangeKind::CurrentLeases { .. } => true,
+                _ => false,
+            };
+            if !may_have_new_waiter {
                 continue;
             }
 
@@ -174,9 +184,8 @@ impl Yielding {
         last_tested: &mut Option<u64>,
     ) -> Option<TransferTo> {
         loop {
-            let after = last_tested.map(|index| (name, index));
-            let page = match cluster.waiters(name.as_str(), after, PAGE_LEN).await {
-                Ok((page, _)) => page,
+            let (waiters, may_have_more) = match read_queue(cluster, name, *last_tested).await {
+                Ok(page) => page,
                 Err(ReadError::Stopped { .. }) => return None,
                 Err(error) => {
                     runtime::log_limited!(warn, %name, %error, "a lease can't yield, because its queue can't be read; trying again");
@@ -184,18 +193,33 @@ impl Yielding {
                     continue;
                 }
             };
-
-            // The listing goes on with the longer names that begin with this name.
-            let own = page.into_iter().take_while(|(other, _)| other == name);
-            let waiters: Vec<WaiterInfo> = own.map(|(_, waiter)| waiter).collect();
-            let last = Some(waiters.last()?.queued_at);
-            let has_advanced = last > *last_tested;
-            *last_tested = last;
+            *last_tested = Some(waiters.last()?.queued_at);
 
             let successor = self.waiters.choose(waiters).await;
-            if successor.is_some() || !has_advanced {
+            if successor.is_some() || !may_have_more {
                 return successor;
             }
         }
     }
+}
+
+/// The next waiters that have queued after this log index, and whether more may follow.
+async fn read_queue(
+    cluster: &ClusterHandle,
+    name: &Name,
+    after: Option<u64>,
+) -> Result<(Vec<WaiterInfo>, bool), ReadError> {
+    // The report comes first, because the permission for the name is enough for it.
+    let mut waiters = cluster.inspect(name.as_str()).await?.waiters;
+    let is_long = waiters.len() > PAGE_LEN;
+    waiters.truncate(PAGE_LEN);
+    waiters.retain(|waiter| Some(waiter.queued_at) > after);
+    if !is_long || !waiters.is_empty() {
+        return Ok((waiters, is_long));
+    }
+
+    // The listing goes on with the longer names that begin with this name.
+    let (page, _) = cluster.waiters(name.as_str(), after.map(|index| (name, index)), PAGE_LEN).await?;
+    let own = page.into_iter().take_while(|(other, _)| other == name);
+    Ok((own.map(|(_, waiter)| waiter).collect(), true))
 }

@@ -122,7 +122,7 @@ pub(crate) use self::{
     event::Event,
     invariants::Violation,
     listings::LeaseView,
-    name_report::{time_of, unix_ms},
+    name_report::{WAITER_METADATA_BYTES_MAX, time_of, unix_ms},
     outcome::{CommandError, FinalState, Outcome},
     queries::{ExpiryTarget, LeaseIdState},
     queue::Waiter,

@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// The metadata of all waiters in a [`NameReport`], in bytes.
-const WAITER_METADATA_BYTES_MAX: usize = 1024 * 1024;
+pub(crate) const WAITER_METADATA_BYTES_MAX: usize = 1024 * 1024;
 
 /// The holder of a name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

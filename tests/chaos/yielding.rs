@@ -98,7 +98,7 @@ fn preferred_waiter_passes_the_others_also_from_the_end_of_a_long_queue() {
         let first = agent.acquire(NAME).await.unwrap();
         let second = queue(&sim, agent.lease(NAME).yield_to(waiters)).await;
         let standby = sim.ready(1).await;
-        for _ in 0..100 {
+        for _ in 0..300 {
             drop(sim.spawn_on(0, standby.lease(NAME).acquire()));
         }
         sim.sleep(S).await;
@@ -112,7 +112,7 @@ fn preferred_waiter_passes_the_others_also_from_the_end_of_a_long_queue() {
         preferred.await.unwrap().check().unwrap();
     };
     Sim::builder().run(script).unwrap();
-    assert_eq!(*tested.lock().unwrap(), 101);
+    assert_eq!(*tested.lock().unwrap(), 301);
 }
 
 #[test]
@@ -169,6 +169,47 @@ fn leader_hands_over_after_its_last_clone_and_campaigns_again() {
         let (result, ()) = futures_util::join!(election.lead_gracefully("", 100 * MS, &work), other);
         assert_eq!(result.unwrap(), 3 * S);
         assert!(sim.has_process(0));
+    };
+    Sim::builder().run(script).unwrap();
+}
+
+#[test]
+fn result_from_before_a_yield_is_returned() {
+    let script = async |sim: Sim| {
+        let election = sim.ready(0).await.election(NAME).unwrap().yield_to(Waiters::any());
+        let terms = RefCell::new(0);
+        let work = async |leadership: Arc<Leadership>| {
+            *terms.borrow_mut() += 1;
+            assert_eq!(*terms.borrow(), 1, "the work runs again");
+            let other = sim.ready(1).await;
+            drop(sim.spawn_on(1, async move { drop(other.acquire(NAME).await) }));
+
+            // The waiter recalls the lease while this clone lives.
+            let task_sim = sim.clone();
+            drop(sim.spawn_on(0, async move {
+                task_sim.sleep(2 * S).await;
+                assert!(leadership.lease().is_recalled());
+            }));
+        };
+
+        election.lead_gracefully("", TTL, &work).await.unwrap();
+    };
+    Sim::builder().run(script).unwrap();
+}
+
+#[test]
+fn closing_client_still_hands_over_to_the_preferred_waiter() {
+    let script = async |sim: Sim| {
+        let agent = sim.ready(0).await;
+        let client = sim.client(0, "client").connect().await.unwrap();
+        let lease = client.lease(NAME).yield_to(main_site()).acquire().await.unwrap();
+        let _first = queue(&sim, sim.ready(1).await.lease(NAME)).await;
+        let _preferred = queue(&sim, sim.ready(2).await.lease(NAME).metadata("main")).await;
+        lease.recalled().await;
+
+        drop(lease);
+        client.close().await;
+        assert_eq!(holder(&agent).await, "agent-2");
     };
     Sim::builder().run(script).unwrap();
 }

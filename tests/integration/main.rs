@@ -74,3 +74,4 @@ mod tls;
 #[cfg(target_os = "linux")]
 mod watchdog;
 mod write_lease_provider;
+mod yielding;

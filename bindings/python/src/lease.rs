@@ -131,9 +131,9 @@ impl Shared {
         is_valid || self.is_revoked_in_block()
     }
 
-    fn leave_to_expire_if_closing(&self) {
+    fn leave_to_expire_if_closing(&self, cause: &str) {
         if self.connection.is_closing() && self.stop() {
-            self.leave_to_expire("a thread has read its token or entered a block of it during the close");
+            self.leave_to_expire(cause);
         }
     }
 
@@ -308,11 +308,12 @@ impl Lease {
     /// For a new user of the lease, whom a close may have missed.
     fn leave_to_expire_if_closing(&self, py: Python<'_>) -> PyResult<()> {
         let Ok(shared) = self.shared.get() else { return Ok(()) };
-        log::with_messages(py, || shared.leave_to_expire_if_closing())
+        let cause = "a thread has read its token or entered a block of it during the close";
+        log::with_messages(py, || shared.leave_to_expire_if_closing(cause))
     }
 
-    /// Ends a lease whose block will never end. That block closes no database either, so a watchdog stays armed, and a lost lease
-    /// is left to expire.
+    /// Ends a lease whose block will never end. That block closes no database either, so a watchdog stays armed, and a lease that
+    /// is lost without a revocation is left to expire.
     pub(crate) fn abandon(&self, py: Python<'_>) -> PyResult<()> {
         if !self.has_watchdog {
             self.shared(py)?.lease().expire_if_lost();
@@ -367,13 +368,19 @@ impl Lease {
         let shared = self.shared(py)?.clone();
         Call::start(py, async move {
             let Some(tests) = &shared.waiter_tests else { return Ok::<_, leasehold::Error>(None) };
-            let mut waiter = pin!(tests.next());
-            let mut ended = pin!(shared.ended());
-            let next = poll_fn(|context| match ended.as_mut().poll(context) {
-                Poll::Ready(()) => Poll::Ready(None),
-                Poll::Pending => waiter.as_mut().poll(context),
-            });
-            Ok(next.await.map(WaiterFields::from))
+            let next = {
+                let mut waiter = pin!(tests.next());
+                let mut ended = pin!(shared.ended());
+                poll_fn(|context| match ended.as_mut().poll(context) {
+                    Poll::Ready(()) => Poll::Ready(None),
+                    Poll::Pending => waiter.as_mut().poll(context),
+                })
+                .await
+            };
+            if next.is_none() {
+                tests.close().await;
+            }
+            Ok(next.map(WaiterFields::from))
         })
     }
 
@@ -422,7 +429,9 @@ impl Lease {
                     if shared.has_block.load(Ordering::Acquire) {
                         shared.lease().keep_if_revoked();
                     }
-                    shared.leave_to_expire_if_closing();
+                    shared.leave_to_expire_if_closing(
+                        "a transfer has returned it to its holder during the close",
+                    );
                     Ok(false)
                 }
                 Err(error) if shared.lease().has_watchdog() => Err(error.into()),

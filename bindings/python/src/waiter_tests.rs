@@ -42,6 +42,13 @@ impl WaiterTests {
         Some(waiter)
     }
 
+    /// Answers all questions with no, so that no thread waits for Python any more.
+    pub(crate) async fn close(&self) {
+        let mut questions = self.questions.lock().await;
+        questions.close();
+        while questions.recv().await.is_some() {}
+    }
+
     pub(crate) fn answer(&self, fits: bool) {
         if let Some(answer) = lock(&self.answer).take() {
             let _lease_has_ended = answer.send(fits);

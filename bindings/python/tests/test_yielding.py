@@ -92,5 +92,9 @@ def test_process_ends_quietly_with_or_without_a_yield(run: Run, other: Client, n
 def test_lock_that_cannot_yield_is_refused(client: Client, name: str) -> None:
     with pytest.raises(TypeError, match="lambda waiter"):
         client.lock(name, yield_to="main")
+    with pytest.raises(TypeError, match="yield_after"):
+        client.lock(name, yield_to=True, yield_after=None)
+    with pytest.raises(ValueError, match="yield_after"):
+        client.lock(name, yield_to=True, yield_after=-1)
     with pytest.raises(leasehold.Rejected, match="set can't yield"):
         client.lock_all([name, f"{name}/other"], yield_to=True).acquire()

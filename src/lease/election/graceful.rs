@@ -33,7 +33,10 @@ impl Election {
     /// [`is_leader`](Leadership::is_leader) is false, and the lease is [left to expire](crate::Lease::leave_to_expire).
     ///
     /// With a [watchdog](Self::watchdog), this is the loop of an embedded database's writer: the work opens the database, writes until
-    /// it is recalled, and closes it. After a loss, the work must return and drop its clones before the kill, whatever the grace period.
+    /// it is recalled, and closes it. After a loss, the work must return and drop its clones before the kill. The grace period doesn't drop
+    /// such work, because that would disarm the watchdog while the work's threads may still write.
+    ///
+    /// After a loss or a yield, nobody sees the result. So the work should log its own errors.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -78,16 +81,16 @@ impl Election {
         loop {
             let leadership = Arc::new(self.campaign_patiently(request).await?);
             let _recall_on_drop = leadership.recall.clone().drop_guard();
-            let output = run(&leadership, grace_period, work(leadership.clone())).await;
+            let Ended { output, has_yielded } =
+                run(&leadership, grace_period, work(leadership.clone())).await;
             let is_stopping = self.cluster.context.renewer.is_recalling();
-            let has_yielded = leadership.lease.is_yielding() && !is_stopping;
             let loss = leadership.lease.check().err();
             match Arc::try_unwrap(leadership) {
                 Ok(leadership) => self.resign(leadership).await,
                 Err(in_use) => in_use.lease.leave_to_expire(),
             }
             match (output, loss) {
-                (Some(_), _) if has_yielded => {
+                (Some(_), _) if has_yielded && !is_stopping => {
                     tracing::debug!(name = %self.name, "the leader has yielded; campaigning again");
                 }
                 (Some(output), _) => return Ok(output),
@@ -105,12 +108,20 @@ impl Election {
     }
 }
 
-/// Runs the work, and waits for its end or for that of the grace period. Returns its result, if it has returned as the leader.
+/// How the work of one leadership has ended.
+struct Ended<Output> {
+    /// `None` unless the work has returned as the leader.
+    output: Option<Output>,
+    /// Whether a waiter had recalled the leadership when the work returned.
+    has_yielded: bool,
+}
+
+/// Runs the work, and waits for its end or for that of the grace period.
 async fn run<Fut: Future>(
     leadership: &Arc<Leadership>,
     grace_period: Duration,
     work: Fut,
-) -> Option<Fut::Output> {
+) -> Ended<Fut::Output> {
     let lease = &leadership.lease;
     let mut work = Box::pin(work);
     let mut grace = pin!(async {
@@ -121,18 +132,28 @@ async fn run<Fut: Future>(
         };
         runtime::select2(runtime::sleep(grace_period.min(TTL_MAX)), lost_in_stop).await;
     });
+
     let output = match runtime::select2(work.as_mut(), runtime::interruption(lease.lost())).await {
         Either::First(output) => lease.check().is_ok().then_some(output),
+
+        // Only the program may disarm a watchdog, so only the kill cuts this work short.
+        Either::Second(_) if lease.has_watchdog() => {
+            work.as_mut().await;
+            None
+        }
+
         Either::Second(_) => match runtime::select2(work.as_mut(), grace.as_mut()).await {
             Either::First(_) => None,
             Either::Second(()) => {
                 // The work is dropped before its end, so it may have left threads behind.
                 lease.expire_if_lost();
-                return None;
+                return Ended { output: None, has_yielded: false };
             }
         },
     };
+    let has_yielded = lease.is_yielding();
     drop(work);
+
     leadership.recall.cancel();
     let clones_dropped = async {
         while Arc::strong_count(leadership) > 1 {
@@ -141,11 +162,11 @@ async fn run<Fut: Future>(
     };
     let time_is_over = async {
         // A yield starts no grace period. A stop counts its own, and ends the lease after it.
-        if lease.is_yielding() {
+        if has_yielded {
             lease.lost().await;
         }
         grace.await;
     };
     runtime::select2(clones_dropped, time_is_over).await;
-    output
+    Ended { output, has_yielded }
 }

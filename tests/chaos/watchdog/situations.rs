@@ -283,3 +283,20 @@ fn leader_change_costs_no_lease_with_a_watchdog() {
             .map_err(|error| error.to_string())
     });
 }
+
+#[test]
+fn grace_period_of_an_election_does_not_disarm_it() {
+    let script = async |sim: Sim| {
+        let election = sim.ready(0).await.election(NAME).unwrap().ttl(TTL).watchdog();
+        let work = |leadership| async move {
+            let _kept = leadership;
+            std::future::pending::<()>().await;
+        };
+        let _leader = sim.spawn_on(0, async move { election.lead_gracefully("", 100 * MS, work).await });
+        sim.sleep(S).await;
+
+        assert_eq!(sim.ready(1).await.revoke(NAME, "a test").await.unwrap().len(), 1);
+        assert_killed_before_the_next_grant(&sim).await;
+    };
+    Sim::builder().run(script).unwrap();
+}

@@ -178,11 +178,12 @@ class Cluster:
           For storage that checks no tokens, such as an embedded database.
         - `yield_to`: `True` lets any waiter set `Lease.recalled`. A function lets only the waiters do so for which it
           returns true, as in `lambda waiter: waiter.metadata == b"main"`; the release then hands the lease to that
-          waiter's agent or client. The function is called once for each waiter, in a thread of its own.
+          waiter's agent or client. The function is called once for each waiter, in a thread of its own. An exception
+          is logged, and counts as false.
         - `yield_after`: for how many seconds after the grant no waiter recalls the lease.
 
         A recall by a waiter is only a request: the lease stays valid, and no task is cancelled. Close the database, and
-        leave the block.
+        leave the block. The recall stays, even if the waiter gives up.
 
         With a watchdog, a lease without a renewal is lost at about 70 % of its ttl, and SIGKILL follows at about 85 %.
         Only `release`, a successful `transfer` and the end of the block prevent that, so **release a lost lease, too.**

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import logging
+import math
 import threading
 from collections.abc import Callable
 from typing import Any
@@ -22,9 +23,16 @@ def yield_options(yield_to: YieldTo, yield_after: Duration) -> dict[str, Any]:
             "`yield_to` is True for any waiter, or a plain function that tests a waiter, "
             'such as `lambda waiter: waiter.agent == "main"`'
         )
+
+    holding_time = seconds(yield_after)
+    if not isinstance(holding_time, int | float):
+        raise TypeError("`yield_after` is a number of seconds or a `timedelta`; leave it out for the default of 1 s")
+    if not 0 <= holding_time < math.inf:
+        raise ValueError(f"`yield_after` is {yield_after!r}; give a finite time of 0 s or more")
+
     return {
         "yield_to": yield_to,
-        "yield_after": None if yield_to is False else seconds(yield_after),
+        "yield_after": None if yield_to is False else holding_time,
         "tests_waiters": callable(yield_to),
     }
 

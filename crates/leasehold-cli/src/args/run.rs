@@ -95,8 +95,8 @@ wake up and write after its successor. A fence stops that write, and so does
 --watchdog: a timer of the kernel then kills the command before the lease ends.
 That kill doesn't reach the command's children, so a script must start the
 writer with exec. Nor does it reach a command that has changed its user or
-group, or a set-user-id program. A command that cgroup v1 has frozen is killed
-only at the thaw, and can run for a moment before.
+group, or a program with set-user-id or file capabilities. A command that
+cgroup v1 has frozen is killed only at the thaw, and can run for a moment.
 
 Other users: `run` can't end processes of another user. So it refuses sudo, su,
 doas and pkexec as the command. Use `sudo leasehold run …` instead. If a script

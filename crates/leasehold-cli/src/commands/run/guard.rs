@@ -204,7 +204,9 @@ pub(crate) async fn guard(args: GuardArgs) -> Result<(), CliError> {
             guard.to_run.send(FromGuard::AllEnded);
             return Ok(());
         }
-        let Some(daemon) = guard.find_daemon(&mut tree, &args.command).await else { break reason };
+        let Some(daemon) = guard.find_daemon(&mut tree, &args.command, &mut watchdog).await else {
+            break reason;
+        };
         guard.to_run.send(FromGuard::BecameDaemon(daemon.as_raw_pid()));
         guard.command = daemon;
         guard.is_daemon = true;
@@ -375,10 +377,17 @@ impl Guard {
     }
 
     /// After the command has exited: the daemon that it has become, if it has.
-    async fn find_daemon(&mut self, tree: &mut ProcessTree, command: &[OsString]) -> Option<Pid> {
+    async fn find_daemon(
+        &mut self,
+        tree: &mut ProcessTree,
+        command: &[OsString],
+        watchdog: &mut Watchdog,
+    ) -> Option<Pid> {
         let program = command.first().and_then(|program| Path::new(program).file_name())?;
         let exited = SystemClock.now();
         while self.exit_code == Some(0) && !self.is_deadline_near() {
+            watchdog.postpone(self.deadline);
+
             // Before the search, so that it finds a process that has fallen asleep as a daemon.
             let limit = if tree.is_busy() { BUSY_DAEMON_START_TIME } else { DAEMON_START_TIME };
             let is_over = SystemClock.now().since(exited) >= limit;

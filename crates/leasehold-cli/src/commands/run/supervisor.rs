@@ -77,6 +77,7 @@ pub(super) async fn supervise(
         lease,
         reporter,
         signal_target: args.forward_signals,
+        has_watchdog: args.watchdog,
         terminal,
         lends_unasked,
         stop_at: None,
@@ -110,7 +111,7 @@ pub(super) async fn supervise(
         let _ = select2(supervisor.guard.wait_for_survivors(lease), termination_signal(signals, args)).await;
     }
     Outcome {
-        exit_code: started.and_then(|()| supervisor.exit_code(args.watchdog)),
+        exit_code: started.and_then(|()| supervisor.exit_code()),
         survivors: supervisor.guard.survivors(),
         typed: supervisor.typed,
     }
@@ -141,6 +142,7 @@ struct Supervisor<'a> {
     lease: &'a Lease,
     reporter: &'a Reporter,
     signal_target: SignalTarget,
+    has_watchdog: bool,
     terminal: Option<Terminal>,
     /// The command has the terminal whenever the job is in the foreground.
     lends_unasked: bool,
@@ -235,6 +237,9 @@ impl Supervisor<'_> {
                 self.reporter.note(&format!(
                     "the command has become a daemon, process {pid}; the lease is kept until it ends"
                 ));
+                if self.has_watchdog {
+                    self.reporter.note("the watchdog's kill doesn't reach a daemon; start it in the foreground");
+                }
             }
             // After a signal, the other processes may just be a little slower.
             FromGuard::LeftBehind(_) if self.is_signalled || self.is_lost => {}
@@ -351,7 +356,7 @@ impl Supervisor<'_> {
         }
     }
 
-    fn exit_code(&self, has_watchdog: bool) -> Result<u8, CliError> {
+    fn exit_code(&self) -> Result<u8, CliError> {
         if self.is_lost {
             return Ok(LEASE_LOST);
         }
@@ -359,7 +364,7 @@ impl Supervisor<'_> {
             self.reporter.lost(&format!("{}; the command was ended", describe_error(lost)));
             return Ok(LEASE_LOST);
         }
-        if has_watchdog && self.exit_code.is_none() {
+        if self.has_watchdog && self.exit_code.is_none() {
             self.reporter
                 .lost("the watchdog has killed the command, because its guard process was frozen or killed");
             return Ok(LEASE_LOST);

@@ -8,7 +8,8 @@
 //!
 //! The signal comes when the *thread* ends that has started the process, so the guard must call `start` on its main thread. The
 //! command's children don't inherit the signal, and the kernel clears it when the command changes its user or group, or runs a
-//! set-user-id program. A guard that cgroup v1 has frozen dies only at the thaw, so the command can then run for a moment.
+//! program with set-user-id or file capabilities. A guard that cgroup v1 has frozen dies only at the thaw, so the command can then
+//! run for a moment.
 
 use std::{
     ffi::OsString,

@@ -47,6 +47,7 @@ use crate::{
     runtime::{self, Either, clock::Clock, watch},
     transport::{
         CallError, Lan, LocalIdentity, Role, Security, StreamNetwork, TcpSettings, TcpTransport, Transport,
+        dual_stack,
     },
     types::{AgentName, ClusterId, ClusterName, Deadline, Diagnostic, NodeId, round_to_ms, user},
 };
@@ -207,7 +208,8 @@ impl Connector {
                 hosts.contains(address)
                     && transport
                         .last_hosts(address)
-                        .is_some_and(|all| all.len() > 1 && !all.contains(address))
+                        .map(dual_stack::split)
+                        .is_some_and(|(all, _)| all.len() > 1 && !all.contains(address))
             };
             match self.ask_fleet(transport, &hosts, timeout).await {
                 Ok(_) if self.cluster_name.is_none() && self.addresses.iter().any(is_late_name) => {

@@ -8,6 +8,7 @@ use std::{
 
 use futures_util::future::join_all;
 
+use super::ip_version;
 use crate::{rpc::StatusReport, runtime, transport::Transport, types::limits::MEMBERS_MAX};
 
 /// The shortest time between two lookups of a connected client.
@@ -33,19 +34,20 @@ impl Lookup {
         &self,
         transport: &dyn Transport,
         addresses: &[String],
-        within: Duration,
+        (lookup_time, answer_time): (Duration, Duration),
     ) -> Vec<String> {
-        let answers =
-            join_all(addresses.iter().map(|address| runtime::timeout(within, transport.resolve(address))))
-                .await;
+        let answers = join_all(addresses.iter().map(|address| async move {
+            let answer = runtime::timeout(lookup_time, transport.resolve(address)).await;
+            // A slow lookup goes on, and the transport keeps its answer.
+            let hosts = answer.ok().and_then(Result::ok).or_else(|| transport.last_hosts(address))?;
+            Some(ip_version::choose(transport, hosts, answer_time).await)
+        }))
+        .await;
         let (mut last, mut expanded) = (runtime::lock(&self.last), Vec::new());
         // A list of peers changes.
         last.retain(|address, _| addresses.contains(address));
         for (address, answer) in addresses.iter().zip(answers) {
-            // A slow lookup goes on, and the transport keeps its answer.
-            if let Some(mut hosts) =
-                answer.ok().and_then(Result::ok).or_else(|| transport.last_hosts(address))
-            {
+            if let Some(mut hosts) = answer {
                 hosts.truncate(MEMBERS_MAX);
                 last.insert(address.clone(), hosts);
             }

@@ -23,6 +23,7 @@ mod history;
 #[cfg(all(feature = "tls", any(target_os = "linux", target_vendor = "apple")))]
 mod hooks;
 mod hosts;
+mod ip_version;
 mod same_fleet;
 mod search;
 #[cfg(test)]
@@ -185,7 +186,7 @@ impl Client {
     }
 
     /// The agents that this client may ask: its [addresses](Self::addresses), with each DNS name that has several hosts
-    /// replaced by them.
+    /// replaced by them. Of a name with IPv4 and IPv6 addresses, these are usually those of one version.
     #[must_use]
     pub fn hosts(&self) -> Vec<String> {
         self.shared.requester.hosts()

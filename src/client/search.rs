@@ -60,7 +60,7 @@ impl Connector {
         listed.extend(
             Peers::union(&self.peers, true, kind).into_iter().filter(|it| !self.addresses.contains(it)),
         );
-        let mut hosts = self.lookup.expand(transport, &listed, lookup).await;
+        let mut hosts = self.lookup.expand(transport, &listed, (lookup, answer)).await;
         if self.peers.is_empty() {
             return Found { hosts, failed: Vec::new(), failure: String::new() };
         }

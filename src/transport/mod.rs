@@ -33,6 +33,7 @@
 //! until they have ended. Dropping the transport ends them without waiting.
 
 pub(crate) mod call;
+pub(crate) mod dual_stack;
 pub(crate) mod error;
 mod frame_codec;
 pub(crate) mod framed;

@@ -282,14 +282,6 @@ impl TcpTransport {
     }
 }
 
-fn list_hosts(mut hosts: Vec<SocketAddr>) -> Vec<String> {
-    // A host with both kinds of address would be listed twice, and an agent may listen on only one of them.
-    if hosts.iter().any(SocketAddr::is_ipv4) {
-        hosts.retain(SocketAddr::is_ipv4);
-    }
-    hosts.iter().map(ToString::to_string).collect()
-}
-
 #[async_trait]
 impl Transport for TcpTransport {
     fn address(&self) -> Option<&str> {
@@ -324,14 +316,11 @@ impl Transport for TcpTransport {
     }
 
     async fn resolve(&self, address: &str) -> io::Result<Vec<String>> {
-        if !self.shared.settings.is_tcp() {
-            return Ok(vec![address.to_owned()]);
-        }
-        self.shared.settings.resolve(address).await.map(list_hosts)
+        self.shared.settings.hosts(address).await
     }
 
     fn last_hosts(&self, address: &str) -> Option<Vec<String>> {
-        self.shared.settings.lookups.last_hosts(address).map(list_hosts)
+        self.shared.settings.lookups.last_hosts(address).map(connector::as_texts)
     }
 
     fn slowest_lookup(&self) -> Option<(String, Duration)> {

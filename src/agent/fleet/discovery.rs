@@ -21,7 +21,7 @@ use crate::{
     },
     config::{AddressKind, Peers},
     runtime::{self, clock::Clock, injected_bug::injected, lock},
-    transport::Transport,
+    transport::{Transport, dual_stack},
     types::limits::MEMBERS_MAX,
 };
 
@@ -62,6 +62,8 @@ pub(crate) struct Resolver {
     pub(crate) discovery: Arc<Discovery>,
     clock: Arc<dyn Clock>,
     answers: Mutex<Answers>,
+    /// The same for the [secondary](Listing::secondary) hosts.
+    secondary_answers: Mutex<Answers>,
     has_warned_of_capped_answers: AtomicBool,
     /// The hosts of the last listing.
     last_hosts: Mutex<BTreeSet<String>>,
@@ -132,6 +134,7 @@ impl Resolver {
             discovery,
             clock,
             answers: Mutex::default(),
+            secondary_answers: Mutex::default(),
             has_warned_of_capped_answers: AtomicBool::new(false),
             last_hosts: Mutex::default(),
             answered_at: Mutex::default(),
@@ -143,6 +146,7 @@ impl Resolver {
     pub(crate) async fn list(&self, transport: &dyn Transport) -> Listing {
         let kind = self.discovery.kind;
         let (mut answer, mut failures) = (BTreeSet::new(), Failures::new());
+        let mut secondary = BTreeSet::new();
         let mut names: BTreeSet<String> = self.discovery.names.iter().cloned().collect();
         for (addresses, fault) in self.discovery.complete_lists.iter().map(|list| list.read(kind)) {
             let fault = fault.or_else(|| addresses.is_empty().then(|| "it is empty".to_owned()));
@@ -151,34 +155,38 @@ impl Resolver {
         }
         let answers = join_all(names.iter().map(|name| transport.resolve(name))).await;
         for (name, hosts) in names.iter().zip(answers) {
-            let failure = match hosts {
-                Ok(hosts) if hosts.is_empty() => "the name has no address".to_owned(),
-                Ok(hosts) if answer.len() + hosts.len() > MEMBERS_MAX => {
+            let failure = match hosts.map(dual_stack::split) {
+                Ok((hosts, _)) if hosts.is_empty() => "the name has no address".to_owned(),
+                Ok((hosts, _)) if answer.len() + hosts.len() > MEMBERS_MAX => {
                     format!("it lists more than {MEMBERS_MAX} agents, which is the maximum")
                 }
-                Ok(hosts) => {
+                Ok((hosts, ipv6)) => {
                     answer.extend(hosts);
+                    secondary.extend(ipv6.into_iter().take(MEMBERS_MAX - secondary.len()));
                     continue;
                 }
                 Err(error) => format!("the name can't be resolved ({error})"),
             };
             failures.insert(name.clone(), failure);
         }
-        let (hosts, is_capped) = {
-            let mut answers = lock(&self.answers);
+        let add = |answers: &Mutex<Answers>, answer| {
+            let mut answers = lock(answers);
             if failures.is_empty() {
-                answers.add(self.clock.now(), &answer);
+                answers.add(self.clock.now(), answer);
             } else {
-                answers.add_part(&answer);
+                answers.add_part(answer);
             }
             (answers.listed().cloned().collect::<Vec<_>>(), answers.is_capped())
         };
+        let (hosts, is_capped) = add(&self.answers, &answer);
+        let (secondary, _) = add(&self.secondary_answers, &secondary);
         self.warn_of_capped_answers(answer.len());
         let hosts: BTreeSet<String> = as_seen_by(kind, &hosts, hosts.clone()).into_iter().collect();
         lock(&self.last_hosts).clone_from(&hosts);
         let answers = lock(&self.answers);
         let remembered = hosts.iter().filter(|host| answers.is_missing(host)).cloned().collect();
-        Listing { hosts, remembered, failures, is_capped, list: self.discovery.list_kind(), kind }
+        let secondary = secondary.into_iter().collect();
+        Listing { hosts, secondary, remembered, failures, is_capped, list: self.discovery.list_kind(), kind }
     }
 
     fn warn_of_capped_answers(&self, addresses: usize) {
@@ -243,14 +251,24 @@ impl Resolver {
         let addresses: Vec<&String> = addresses.into_iter().collect();
         let listing = self.list(transport).await;
         let mut unlisted = BTreeSet::new();
-        if !listing.failures.is_empty() || listing.hosts_of(transport, own).await.is_empty() {
+        if !listing.failures.is_empty() {
             return unlisted;
         }
+
+        // A member keeps its address when the names change to the other version of IP.
+        let has_other_version = listing.secondary.contains(own) || self.has_answered(own);
+        if !has_other_version && listing.hosts_of(transport, own).await.is_empty() {
+            return unlisted;
+        }
+
         for address in addresses {
             let mut hosts = listing.resolve(transport, address).await;
             hosts.extend(
                 lock(&self.answered_at).iter().filter(|(of, _)| of == address).map(|(_, host)| host.clone()),
             );
+            if hosts.iter().any(|host| listing.secondary.contains(host)) {
+                continue;
+            }
             let answers = lock(&self.answers);
             hosts.retain(|host| answers.has_had(host) || listing.hosts.contains(host));
             // No answer has the address that a listing has in the place of a loopback address.

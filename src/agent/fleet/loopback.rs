@@ -15,6 +15,12 @@ pub(crate) fn is_loopback(address: &str) -> bool {
     parse_loopback(address).is_some()
 }
 
+/// Whether this machine has this IP address.
+pub(crate) fn is_of_this_machine(address: &str) -> bool {
+    let ip = address.parse().map(|address: SocketAddr| address.ip());
+    ip.is_ok_and(|ip| !ip.is_unspecified() && UdpSocket::bind((ip, 0)).is_ok())
+}
+
 /// The first of these addresses that belongs to another machine. Names don't count.
 pub(crate) fn find_remote<'a>(addresses: impl IntoIterator<Item = &'a String>) -> Option<SocketAddr> {
     // Only addresses of this machine can be bound.
@@ -67,10 +73,7 @@ pub(crate) fn own_address<'a>(
     if sources.clone().any(|source| source == present) {
         return None;
     }
-    let is_own = !is_loopback(present)
-        && present
-            .parse()
-            .is_ok_and(|it: SocketAddr| !it.ip().is_unspecified() && UdpSocket::bind((it.ip(), 0)).is_ok());
+    let is_own = !is_loopback(present) && is_of_this_machine(present);
     let of_hints = hints.filter_map(source_of);
     let any = || source(FAR_AWAY).or_else(|| of_hints.clone().find(|source| !is_loopback(source)));
     let last_choice = || of_hints.clone().next().filter(|_| !is_loopback(present));

@@ -155,12 +155,17 @@ impl Meetings {
 
     /// Asks the agent at this address who it is. The error is the reason why it didn't say so.
     pub(crate) async fn meet(&self, address: &str) -> Result<Introduction, String> {
-        self.meet_as(address, self.bootstrapper.cluster()).await.map_err(|failure| failure.reason)
+        let answer = self.meet_as(address, self.bootstrapper.cluster(), self.measured_answer_time()).await;
+        answer.map_err(|failure| failure.reason)
     }
 
     /// The same as an agent of this cluster.
-    async fn meet_as(&self, address: &str, cluster: Option<ClusterId>) -> Result<Introduction, Failure> {
-        let within = self.measured_answer_time();
+    async fn meet_as(
+        &self,
+        address: &str,
+        cluster: Option<ClusterId>,
+        within: Duration,
+    ) -> Result<Introduction, Failure> {
         let question = (self.live.address.get(), cluster);
         let answer = call_if_known(&*self.transport, address, MEET, &question, within).await;
         if let Some((introduction, standing)) = answer? {

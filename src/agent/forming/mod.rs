@@ -18,6 +18,7 @@
 //! | fleet | the agents that are meant to be in one cluster; it can have several clusters, one after the other |
 //! | host | an address at which an agent is asked; the agent may advertise another one |
 //! | listing | the hosts of the complete lists, such as DNS names |
+//! | secondary host | an IPv6 address of a name that also has IPv4 addresses; the listing lacks it |
 //! | capped answer | an answer of a name service that has only some of its hosts |
 //! | hint | a host from a list that may lack any agent |
 //! | contact | a host beyond the listing: a hint, a former member, or an agent that has called |

@@ -74,7 +74,7 @@ impl TcpSettings {
     }
 }
 
-fn as_texts(hosts: Vec<SocketAddr>) -> Vec<String> {
+pub(super) fn as_texts(hosts: Vec<SocketAddr>) -> Vec<String> {
     hosts.iter().map(ToString::to_string).collect()
 }
 

@@ -56,6 +56,26 @@ pub(super) fn with_discovery(
     round
 }
 
+/// Adds the agents that only a secondary host leads to, if they know a cluster or may form one by a list of their own. No other answer
+/// counts there, and neither does silence.
+pub(super) fn add_secondary(
+    contacts: &mut Contacts,
+    own: &Introduction,
+    round: &mut Round,
+    answers: Vec<(String, Introduction)>,
+) {
+    for (host, agent) in answers {
+        let is_known = round.agents.values().chain([own]).any(|known| is_same_member(known, &agent));
+        if is_known || agent.cluster.is_none() && !agent.is_ready_to_form() {
+            continue;
+        }
+
+        // No listed host may lead to its cluster, so an agent that joins it needs this contact.
+        contacts.note_answer(&host, agent.cluster.is_some() && View { own, round }.is_kin(&agent));
+        round.agents.insert(host, agent);
+    }
+}
+
 /// Whether that agent is this one, or a clone. A recovery keeps the node id, so another generation can have it, too.
 fn is_same_member(own: &Introduction, agent: &Introduction) -> bool {
     agent.node == own.node && agent.cluster.zip(own.cluster).is_none_or(|(theirs, ours)| theirs.id == ours.id)

@@ -136,7 +136,7 @@ impl<'a> View<'a> {
         let is_known = |id| {
             round.former_cluster == Some(id) || own.cluster.is_some_and(|known| known.id.has_same_origin(id))
         };
-        let is_ours = |host: &String| round.hosts.contains(host);
+        let is_ours = |host: &String| round.hosts.contains(host) || round.listing.secondary.contains(host);
         other.cluster.is_some_and(|it| is_known(it.id))
             || cluster_name(own).is_some_and(|name| cluster_name(other) == Some(name))
             || self.kinship(other) == Kinship::Same

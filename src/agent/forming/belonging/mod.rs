@@ -48,7 +48,7 @@ use self::{
     answers::MeetResult,
     contacts::Contacts,
     joining::Joining,
-    kinship::View,
+    kinship::{SeenCluster, View},
     listed::Readiness,
     member::MemberState,
     newcomer::Founding,
@@ -329,6 +329,31 @@ impl Belonging {
         };
         sampler.note_round(&round);
         round
+    }
+
+    /// The secondary hosts to ask at the end of a round: all, if the agent might form a cluster after it, or let a stored one go on.
+    pub(crate) fn secondary_hosts(&self, view: View<'_>) -> Vec<String> {
+        let may_start_cluster = match &self.state {
+            State::Seeking(_) => true,
+            State::Opening(_) => view.own.cluster.is_some(),
+            _ => false,
+        };
+        let View { round, .. } = view;
+        if !may_start_cluster || round.is_partial() || view.clusters().iter().any(SeenCluster::can_take_over)
+        {
+            return Vec::new();
+        }
+        round.listing.secondary.iter().filter(|host| !round.agents.contains_key(*host)).cloned().collect()
+    }
+
+    /// Takes the answers from those hosts.
+    pub(crate) fn handle_secondary_answers(
+        &mut self,
+        own: &Introduction,
+        round: &mut Round,
+        answers: Vec<(String, Introduction)>,
+    ) {
+        answers::add_secondary(&mut self.context.contacts, own, round, answers);
     }
 
     /// Notes whether a round shows a doubtful cluster. Returns whether it must be repeated as a whole one, before any state judges it.

@@ -35,6 +35,9 @@
 //! If each answer of the name service has only some of the hosts, the listing is the union of many answers of many agents
 //! (`fleet/answers.rs`). Then the assumption is only probable.
 //!
+//! A listing lacks the IPv6 addresses of a name that also has IPv4 addresses, and a cluster may run only there. So those are asked as
+//! well. But a silent one blocks nothing, because firewalls often open only IPv4.
+//!
 //! Beyond the assumptions there can be two clusters. The tokens of the newer one are larger, so storage that checks them rejects the
 //! older one's holders, and the older one stops when they meet (`member.rs`).
 

@@ -14,7 +14,8 @@
 //!
 //! Such an agent is a quorum by itself. If it was tried alone, and is now told to join others, both clusters would grant. So it asks its
 //! fixed list once, and refuses to start if another cluster works there. It gives nothing up, because the address may have passed to a
-//! stranger. Nor does it wait for a silent address, because its cluster may be a real one that has shrunk.
+//! stranger. Nor does it wait for a silent address, because its cluster may be a real one that has shrunk. If a cluster answers there
+//! later, the agent stops (`member.rs`).
 
 use std::time::Duration;
 
@@ -457,6 +458,7 @@ fn wait_for_address(context: &Context, View { own, round }: View<'_>) -> Option<
         hosts.insert(host.clone(), Hindrance::OtherAgent { name: agent.member.agent.clone() });
     }
     hosts.extend(failed(&round.silent));
+    hosts.extend(round.listing.secondary.first().map(|host| (host.clone(), Hindrance::SecondaryHost)));
 
     // Addresses in the settings never change, so waiting doesn't help.
     let has_only_addresses = round.listing.hosts.iter().all(|host| own.discover.contains(host));

@@ -126,6 +126,7 @@ pub(crate) enum Hindrance {
 
     // Its list.
     ThisAgentIsUnlisted,
+    SecondaryHost,
     ListLacksThisAgent,
     OtherListing,
 

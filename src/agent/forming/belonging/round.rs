@@ -31,6 +31,8 @@ pub(crate) struct Listing {
     pub(crate) hosts: BTreeSet<String>,
     /// Those of them that the last answer lacks, although it looks like the whole list.
     pub(crate) remembered: BTreeSet<String>,
+    /// The IPv6 addresses of names that also have IPv4 addresses (`transport/dual_stack.rs`), in this answer and in earlier ones.
+    pub(crate) secondary: BTreeSet<String>,
     /// The names whose hosts are missing, and why. Then the listing proves nothing about agents that it lacks.
     pub(crate) failures: Failures,
     /// Whether each answer has only some of the hosts.

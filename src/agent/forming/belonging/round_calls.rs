@@ -136,7 +136,8 @@ fn with_discovery(context: &mut Context, situation: Situation, asker: Option<Ask
     hosts.extend(missed.into_iter().filter(|member| !is_known(member)));
 
     // An agent that has only called this one may be a rehearsed recovery, which must not replace this cluster.
-    let beyond_source = hosts.iter().filter(|host| !contacts.is_hint(host)).cloned().collect();
+    let is_in_source = |host: &String| contacts.is_hint(host) || listing.secondary.contains(host);
+    let beyond_source = hosts.iter().filter(|host| !is_in_source(host)).cloned().collect();
     hosts.extend(listed.difference(&known).filter(|host| !own_hosts.contains(host)).cloned());
 
     let round = Round {

@@ -23,8 +23,13 @@ use crate::{
     lease::try_call_once,
     raft::Consensus,
     rpc::{Call, Introduction},
+    transport::dual_stack,
     types::ClusterId,
 };
+
+/// The time for the answer of a secondary host, unless listed hosts get more. Its silence blocks no bootstrap, so the time must be
+/// enough for a lost first packet.
+const SECONDARY_ANSWER_TIME: Duration = Duration::from_secs(2);
 
 impl Meetings {
     /// One round. If this agent itself answers, and not at its present address, it takes the new one. Cancel-safe.
@@ -37,7 +42,7 @@ impl Meetings {
 
         let meetings = calls.hosts.iter().map(|host| {
             let cluster = if calls.unnamed.contains(host) { None } else { self.bootstrapper.cluster() };
-            self.meet_as(host, cluster)
+            self.meet_as(host, cluster, self.measured_answer_time())
         });
         let mut answers = Vec::new();
         let mut refusing = BTreeSet::new();
@@ -54,7 +59,10 @@ impl Meetings {
 
         if let Some(resolver) = &self.live.resolver {
             self.compare_with_sources(resolver, &mut round);
-            self.follow_own_address(&resolver.discovery, &mut round, &known);
+            if !self.keeps_address(resolver, running, &round) {
+                self.follow_own_address(&resolver.discovery, &mut round, &known);
+            }
+            self.ask_secondary_hosts(&own, &mut round).await;
             self.ask_witnesses(&own, &mut round).await;
         }
         round.lacks_address = self.settings.is_unspecified(&self.live.address.get());
@@ -170,6 +178,27 @@ impl Meetings {
         loopback::has_route(hints).map_or_else(lacks_link, |has_route| !has_route)
     }
 
+    /// Whether this member still has its address, and the listing only shows it with the other version of IP. The other members may
+    /// not reach that one.
+    fn keeps_address(&self, resolver: &Resolver, running: Option<&Consensus>, round: &Round) -> bool {
+        let present = self.live.address.get();
+        let is_alternative = |host: &String| {
+            dual_stack::is_ipv6(host) != dual_stack::is_ipv6(&present)
+                && loopback::is_loopback(host) == loopback::is_loopback(&present)
+        };
+        let Some(host) = round.own_hosts.first() else { return false };
+        if self.live.address.is_advertised || !round.own_hosts.iter().all(is_alternative) {
+            return false;
+        }
+
+        let seat = running.and_then(|consensus| consensus.membership().members.remove(&self.node_id));
+        if seat.is_none_or(|seat| seat.member.addr != present) || !loopback::is_of_this_machine(&present) {
+            return false;
+        }
+        resolver.note_answer(&present, host);
+        true
+    }
+
     fn follow_own_address(&self, discovery: &Discovery, round: &mut Round, known: &BTreeSet<String>) {
         let own_address = &self.live.address;
         let present = own_address.get();
@@ -203,6 +232,17 @@ impl Meetings {
                 round.settling = Settling::NewHints;
             }
         }
+    }
+
+    async fn ask_secondary_hosts(&self, own: &Introduction, round: &mut Round) {
+        let hosts = self.live.belonging.lock().secondary_hosts(View { own, round });
+        let within = self.measured_answer_time().max(SECONDARY_ANSWER_TIME);
+        let meetings = hosts.into_iter().map(|host| async move {
+            let agent = self.meet_as(&host, self.bootstrapper.cluster(), within).await.ok()?;
+            Some((host, agent))
+        });
+        let answers = join_all(meetings).await.into_iter().flatten().collect();
+        self.live.belonging.lock().handle_secondary_answers(own, round, answers);
     }
 
     /// Asks the voters of contested clusters that have not answered in this round.

@@ -300,7 +300,8 @@ impl AgentBuilder {
     /// becomes a voter when it has caught up and the cluster has fewer than [`voters_max`](Self::voters_max) voters.
     ///
     /// An agent that joined before and still has its data directory continues as the same member, even at another
-    /// address. The only member of a cluster refuses to start if another cluster works at these addresses.
+    /// address. If it is the only member of its cluster, and another cluster works at these addresses, it refuses to start, or
+    /// [stops](crate::Agent::stopped) when that cluster answers.
     pub fn join<S: Into<String>>(mut self, addresses: impl IntoIterator<Item = S>) -> Self {
         self.join = addresses.into_iter().map(Into::into).collect();
         self

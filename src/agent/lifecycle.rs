@@ -38,7 +38,8 @@ enum Status {
     Leaving,
     /// It is no member any more, and shuts down in a moment.
     Left,
-    /// Its storage or its Raft node has failed, or a copy of it has started. It refuses requests, and waits for the shutdown.
+    /// Its storage or its Raft node has failed, a copy of it has started, or it is alone beside the cluster to join. It refuses
+    /// requests, and waits for the shutdown.
     Failed,
     /// It releases its leases, hands leadership over, and stops its parts.
     ShuttingDown(ShutdownCause),

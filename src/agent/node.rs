@@ -11,7 +11,10 @@ use super::{
     earlier_guards::EarlierGuards,
     events::history::HistoryLog,
     fleet::{older_leases, ttl_limit::TtlLimit},
-    forming::{belonging::protocol::Loss, bootstrap::RESPONSE_GRACE, driver::Driver},
+    forming::{
+        bootstrap::RESPONSE_GRACE,
+        driver::{Driver, StartFailure},
+    },
     handover,
     health::HealthReporter,
     lessor::{
@@ -198,12 +201,18 @@ impl Node {
     /// Keeps the node registered. Stops it if another agent starts as the same member.
     pub(super) async fn keep_registered(self: Arc<Self>) {
         self.registration.renew_until_superseded().await;
-        self.fail("another agent has started with a copy of its data directory".to_owned());
+        self.fail_and_stop_raft("another agent has started with a copy of its data directory".to_owned())
+            .await;
+    }
+
+    /// Stops a node whose Raft node still works, and must neither vote nor lead any more.
+    pub(super) async fn fail_and_stop_raft(&self, reason: String) {
+        self.fail(reason);
         self.consensus().shutdown().await;
     }
 
-    /// Waits until the node must give up its cluster, and logs why. The agent then remembers how long its leases are. Cancel-safe.
-    pub(super) async fn wait_until_cluster_is_lost(&self) -> Loss {
+    /// Waits until the node must stop, or give up its cluster. After giving up, the agent remembers how long its leases are. Cancel-safe.
+    pub(super) async fn wait_until_cluster_is_lost(&self) -> StartFailure {
         self.driver.run_member(&self.context).await
     }
 

@@ -76,10 +76,17 @@ pub(in crate::agent) async fn run(agent: Arc<CurrentNode>, first: Startup, withi
 
 /// Waits until the node's cluster is lost. `None` if the agent stops first.
 async fn wait_for_loss(agent: &CurrentNode, node: &Node) -> Option<Loss> {
-    runtime::race(agent.tasks().stopping(), |()| None)
+    let failure = runtime::race(agent.tasks().stopping(), |()| None)
         .or(node.lifecycle().wait_until_stopped(), |_| None)
         .or(node.wait_until_cluster_is_lost(), Some)
-        .await
+        .await?;
+    match failure {
+        StartFailure::GivenUp(loss) => Some(loss),
+        StartFailure::Error(error) => {
+            node.fail_and_stop_raft(error.to_string()).await;
+            None
+        }
+    }
 }
 
 /// Ends the node's leases, its vote and its connections.

@@ -31,7 +31,7 @@ pub(super) async fn run(
 
     runtime::race(become_member(startup, node, cluster), identity)
         .or(node.lifecycle().wait_until_stopped(), |reason| Err(StartError::StoppedItself { reason }.into()))
-        .or(node.wait_until_cluster_is_lost(), |loss| Err(StartFailure::GivenUp(loss)))
+        .or(node.wait_until_cluster_is_lost(), Err)
         .await?;
     startup.tasks.spawn(node.clone().keep_registered());
 

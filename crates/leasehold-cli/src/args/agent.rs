@@ -97,8 +97,8 @@ Quotas (--quota NAME=N) and their defaults; sizes are in bytes:
 The leader enforces the last four, so give all agents the same values.
 
 Exit codes: 0 after SIGTERM, SIGINT or `leasehold leave`, 74 if the storage
-failed, is full, or still hangs 12 s after the signal, 2 for wrong settings, 1
-for other errors.
+failed, is full, or still hangs 12 s after the signal, and if a running agent
+can't go on with its data directory, 2 for wrong settings, 1 for other errors.
 
 Example:
   leasehold agent --discover app:7100 --expect 3 --secret-file secret";

@@ -19,6 +19,8 @@ mod copied_directories;
 mod crashed_holder;
 mod disaster_recovery;
 mod documented_commands;
+#[cfg(target_os = "linux")]
+mod dual_stack;
 #[path = "../../../../tests/common/effort.rs"]
 mod effort;
 mod errors;
@@ -68,6 +70,7 @@ mod replicas;
 mod revoke;
 mod run;
 mod run_under_load;
+mod second_cluster;
 mod secret;
 mod sets;
 mod signal_exit;

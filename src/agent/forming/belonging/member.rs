@@ -7,6 +7,8 @@
 //! then starts again as if it had crashed, so there is only one way to form a cluster. `forming/bootstrap.rs` explains why that is
 //! safe, even if the decision is wrong. It waits for durable voters that may return.
 //!
+//! **Refused.** The only member of a cluster stops when its fixed list leads to another cluster, for the reason in `opening.rs`.
+//!
 //! An agent that has joined and has no log knows no voters. It has nothing to lose, and no cluster forms while it claims one. So it also
 //! starts again after mere silence, but only after a longer one than late answers explain.
 //!
@@ -20,12 +22,13 @@ use super::{
     protocol::{
         Action, Event, LeaderContact, Loss, Meeting, Notice, Pause, Question, Report, RollCall, RunningNode,
     },
-    reasons::{Hindrance, Wait, WaitFor},
+    reasons::{Hindrance, StartRefusal, Wait, WaitFor},
     round::ListKind,
     succession::{self, OwnCluster, Recovery, RecoveryWatch},
     whole_round::WholeRound,
 };
 use crate::{
+    error::StartError,
     runtime::injected_bug::injected,
     types::{ClusterId, Moment, map_of},
 };
@@ -108,6 +111,9 @@ impl MemberState {
         let view = View { own: &own, round: &round };
         let cluster =
             OwnCluster { id: self.cluster, last_token: node.last_token.or(context.stance.stored_token) };
+        if let Some(error) = self.refuse_only_member(context, view, &node) {
+            return context.fail(error);
+        }
         self.note_conflict(context, view, &node);
 
         // A sample that shows another cluster is repeated as a whole round, and never comes here.
@@ -179,13 +185,32 @@ impl MemberState {
         Some(Loss::GaveWay(cluster))
     }
 
+    /// The error that the start would have given, if the other cluster had answered then (`opening.rs`).
+    fn refuse_only_member(
+        &self,
+        context: &Context,
+        view: View<'_>,
+        node: &RunningNode,
+    ) -> Option<StartError> {
+        // An agent that catches up also sees the membership from a time when its cluster had one member.
+        let is_alone = node.is_leader && node.members.len() == 1;
+        if !is_alone || !context.rules.is_durable || context.rules.has_discovery() {
+            return None;
+        }
+
+        let listed = succession::listed_unrelated_clusters(view, self.cluster);
+        let working = listed.iter().find(|seen| seen.known.has_leader)?;
+        let refusal = StartRefusal::OnlyMember { own: self.cluster, hosts: working.addresses() };
+        Some(refusal.into_error(working.known.id))
+    }
+
     /// Rival generations never end each other. Nor do two clusters with fixed lists, which may be of two fleets.
     fn note_conflict(&mut self, context: &mut Context, view: View<'_>, node: &RunningNode) {
         let now = context.now;
         let is_rival = |it: &&SeenCluster<'_>| it.known.id.has_same_origin(self.cluster);
         let mut others = succession::other_clusters(view, self.cluster);
 
-        // The start would have been refused if that cluster had answered then (`opening.rs`).
+        // An only member in memory goes on, because its cluster can only be a real one that has shrunk.
         if !context.rules.has_discovery() && node.members.len() == 1 {
             others.extend(succession::listed_unrelated_clusters(view, self.cluster));
         }

@@ -39,7 +39,7 @@ use crate::{
     types::NodeId,
 };
 
-/// Why a node did not start.
+/// Why a node did not start, or can't go on.
 pub(in crate::agent) enum StartFailure {
     Error(StartError),
     /// The agent can start again as a new member.
@@ -133,11 +133,11 @@ impl Driver {
         })
     }
 
-    /// Runs the machine until this node must give up its cluster. Cancel-safe.
-    pub(in crate::agent) async fn run_member(&self, node: &NodeContext) -> Loss {
+    /// Runs the machine until this node must give up its cluster, or stop. Cancel-safe.
+    pub(in crate::agent) async fn run_member(&self, node: &NodeContext) -> StartFailure {
         let running = self.run(Data::Running(node), Event::Running(node.cluster));
         match runtime::select2(running, self.meetings.list_new_agents()).await {
-            Either::First(Err(StartFailure::GivenUp(loss))) => loss,
+            Either::First(Err(failure)) => failure,
             // The start has failed for another reason.
             _ => pending().await,
         }

@@ -112,11 +112,63 @@ fn only_member_is_refused_by_a_working_cluster_also_after_an_election() {
 }
 
 #[test]
-fn only_member_reports_a_cluster_to_join_that_answers_after_its_start() {
+fn only_member_stops_for_a_working_cluster_that_answers_after_its_start() {
+    for (members, is_leader, word, stops) in [
+        ("a", true, "s2", true),
+        ("a", true, "f2", true),
+        ("a", true, "f2?", false),
+        ("a", true, "f", false),
+        ("axy", true, "f2", false),
+        // It catches up, and has only the first membership so far.
+        ("x", false, "f2", false),
+    ] {
+        let addresses = members.chars().map(String::from).collect();
+        let node = RunningNode { has_leader: true, is_leader, members: addresses, ..RunningNode::default() };
+        let mut machine = running_machine(joining_b(), cluster(1));
+        let found = describe_actions(&mut machine, Moment::ZERO, round_of_fixed_list(word, node));
+        assert_eq!(found.contains("of which it is the only member"), stops, "{members}, {word}: {found}");
+    }
+}
+
+/// The agents of `listed` are at listed hosts, and those of `secondary` answer at IPv6 addresses. The first of each is the same agent.
+fn with_secondary_hosts(listed: &str, secondary: &str) -> Scene {
+    let mut scene = Scene::drawn(listed);
+    let mut answers = Vec::new();
+    for (host, mut agent) in Scene::drawn(secondary).round.agents {
+        let ipv6 = format!("[{host}]");
+        agent.listed = Some(vec![ipv6.clone()]);
+        scene.round.listing.secondary.insert(ipv6.clone());
+        answers.push((ipv6, agent));
+    }
+    let mut machine = Belonging::new(Rules::default(), Contacts::default());
+    machine.handle_secondary_answers(&scene.own, &mut scene.round, answers);
+    scene
+}
+
+#[test]
+fn secondary_host_blocks_a_bootstrap_unless_it_is_silent_or_a_listed_agent() {
+    let decide = |listed, secondary| with_secondary_hosts(listed, secondary).newcomer().decide();
+    assert!(matches!(decide("k k", "- - -"), Decision::Form(_)));
+    assert!(matches!(decide("k k", "k k"), Decision::Form(founders) if founders.members().len() == 3));
+    assert_eq!(decide("k k", "k k k1"), Decision::Join { host: "[d]".to_owned(), cluster: cluster(1) });
+
+    // No agent counts twice. And one that has only IPv6 may be about to form a cluster by an old answer of DNS.
+    for (listed, secondary) in [("k", "k"), ("k k", "k k k1?"), ("k k", "k k k"), ("k", "k k")] {
+        assert!(matches!(decide(listed, secondary), Decision::Wait(_)), "{listed}, {secondary}");
+    }
+}
+
+#[test]
+fn stored_cluster_is_given_up_for_a_newer_one_at_a_secondary_host() {
+    assert_eq!(with_secondary_hosts("k1?", "k1? k2").with_directory(own_cluster(1), false), "give up for 2");
+}
+
+#[test]
+fn only_member_in_memory_reports_a_cluster_to_join_that_answers_after_its_start() {
     for (members, expected) in [("a", Some(cluster(2))), ("axy", None)] {
         let members = members.chars().map(String::from).collect();
-        let node = RunningNode { has_leader: true, members, ..RunningNode::default() };
-        let mut machine = running_machine(joining_b(), cluster(1));
+        let node = RunningNode { has_leader: true, is_leader: true, members, ..RunningNode::default() };
+        let mut machine = running_machine(Rules { is_durable: false, ..joining_b() }, cluster(1));
         machine.handle(Moment::ZERO, round_of_fixed_list("s2", node));
         assert_eq!(machine.conflict(), expected);
         assert_eq!(names_its_cluster(&mut machine), expected.is_none());

@@ -1,0 +1,51 @@
+//! Another cluster begins to answer at the address in `--join`.
+
+use crate::{
+    harness::{Process, free_addresses, json_lines, leasehold, wait_for},
+    replicas::{first_line, output, ready, stop},
+};
+
+const SHORT_BOOTSTRAP_WAIT: [&str; 4] = ["--ttl", "2s", "--memory-ttl-max", "2s"];
+
+fn start(address: &str, flags: &[&str]) -> Process {
+    let mut agent = leasehold(&["agent", "--name", address, "--listen", address]);
+    let mut agent = Process::spawn(agent.args(SHORT_BOOTSTRAP_WAIT).args(flags));
+    first_line(&mut agent);
+    agent
+}
+
+#[test]
+#[ignore = "waits until the agent asks its list again; .ci/full runs it"]
+fn only_member_stops_with_the_error_of_its_start_when_the_cluster_to_join_answers() {
+    let [own, other] = free_addresses();
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().to_str().unwrap();
+    stop([start(&own, &["--founder", &own, "--data-dir", data])]);
+
+    let alone = start(&own, &["--join", &other, "--data-dir", data]);
+    let mut to_join = start(&other, &["--founder", &other]);
+    let error = ["of which it is the only member", "start it with an empty data directory"];
+    alone.wait().assert(74, &error);
+    assert!(to_join.is_running());
+
+    let mut again = leasehold(&["agent", "--name", &own, "--listen", &own, "--join", &other]);
+    output(again.args(SHORT_BOOTSTRAP_WAIT).args(["--data-dir", data])).assert(1, &error);
+}
+
+#[test]
+#[ignore = "waits until the agent asks its list again; .ci/full runs it"]
+fn cluster_of_two_goes_on_and_status_warns_of_a_cluster_that_only_its_follower_knows() {
+    let [first, second, stale] = free_addresses();
+    let dir = tempfile::tempdir().unwrap();
+    let _leader = start(&first, &["--founder", &first]);
+    let list = format!("{first},{stale}");
+    let mut follower = start(&second, &["--join", &list, "--data-dir", dir.path().to_str().unwrap()]);
+    let mut other = start(&stale, &["--founder", &stale]);
+
+    let warning = format!("a second cluster ({})", ready(&mut other, "cluster"));
+    wait_for("the warning", || {
+        let rows = json_lines(&output(&mut leasehold(&["status", "--json", "--connect", &first])).stdout);
+        rows.first()?["warnings"].to_string().contains(&warning).then_some(())
+    });
+    assert!(follower.is_running(), "{}", follower.stderr());
+}

@@ -64,8 +64,9 @@ pub fn status_with_health(report: &StatusReport, health: Option<&ClusterHealth>)
     json["failure_tolerance"] = health.map(|it| it.failure_tolerance).into();
     json["expected_failure_tolerance"] = health.map(ClusterHealth::expected_failure_tolerance).into();
     json["survives_zone_loss"] = health.and_then(|it| it.survives_zone_loss).into();
-    let warnings = health.into_iter().flat_map(|it| &it.warnings);
-    json["warnings"] = warnings.map(|warning| SettingNames::Flags.translate(warning)).collect();
+    json["zone_votes"] = health.map_or_else(|| json!({}), |health| json!(health.zone_votes));
+    let warnings = health.into_iter().flat_map(ClusterHealth::all_warnings);
+    json["warnings"] = warnings.map(|warning| SettingNames::Flags.translate(&warning)).collect();
     json
 }
 
@@ -102,6 +103,14 @@ pub fn member(member: &MemberReport) -> Value {
         "stalled_ms": member.stalled_for.map(milliseconds),
         "problem": member.problem.as_deref().map(|problem| SettingNames::Flags.translate(problem)),
     })
+}
+
+/// A member, and its zone if the health of its cluster has it.
+#[must_use]
+pub fn member_with_zone(report: &MemberReport, health: Option<&ClusterHealth>) -> Value {
+    let mut json = member(report);
+    json["zone"] = health.and_then(|health| health.zones.get(&report.node)).cloned().into();
+    json
 }
 
 /// A lease.

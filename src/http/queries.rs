@@ -88,7 +88,9 @@ pub(super) async fn status(State(shared): State<Arc<Shared>>) -> Json<Value> {
 pub(super) async fn members(State(shared): State<Arc<Shared>>) -> Result<Json<Value>, Problem> {
     let _work = shared.admit_work(Class::Query, 1).await?;
     let members = shared.agent.members().await?;
-    Ok(Json(json!({ "members": members.iter().map(json::member).collect::<Value>() })))
+    let health = shared.agent.cluster_health().await.ok();
+    let members = members.iter().map(|member| json::member_with_zone(member, health.as_ref()));
+    Ok(Json(json!({ "members": members.collect::<Value>() })))
 }
 
 #[derive(Deserialize)]

@@ -1,6 +1,9 @@
 //! [`ClusterHealth`]: whether a cluster grants, and how many failures it survives. It is public, and part of the wire format.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -36,6 +39,13 @@ pub struct ClusterHealth {
     /// labels. `None` if that is unknown, as during a change or with release 0.1.6, and if the members are in one zone. Not serialized.
     #[serde(skip)]
     pub survives_zone_loss: Option<bool>,
+    /// The zone of each member that has told it to the leader: its label, or else the host of its address. Empty with release 0.1.7
+    /// or an older one. Not serialized.
+    #[serde(skip)]
+    pub zones: BTreeMap<NodeId, String>,
+    /// The zones with reachable voters, and their votes. Empty if the zones are unknown, and during a change. Not serialized.
+    #[serde(skip)]
+    pub zone_votes: BTreeMap<String, usize>,
     /// The leader's warnings about zones and mixed storage, with their remedies. They are for people, and may change. Not serialized.
     #[serde(skip)]
     pub warnings: Vec<String>,
@@ -46,6 +56,25 @@ impl ClusterHealth {
     #[must_use]
     pub fn expected_failure_tolerance(&self) -> usize {
         self.expected_voters.unwrap_or(self.voters).saturating_sub(1) / 2
+    }
+
+    /// The [warnings](Self::warnings), and one for each other cluster that is known. They are for people, and may change.
+    #[must_use]
+    pub fn all_warnings(&self) -> Vec<String> {
+        let mut warnings = self.warnings.clone();
+        if let Some(cluster) = self.second_cluster {
+            warnings.push(format!(
+                "a second cluster ({cluster}) shares an address with this one; if the founders have formed it after a loss of their \
+                 data, stop the agents of the older cluster; if an agent has run alone and is meant to join, start it with an empty \
+                 data directory"
+            ));
+        }
+        if let Some(cluster) = self.rival_generation {
+            warnings.push(format!(
+                "a second cluster ({cluster}) has a quorum too, after a disaster recovery; stop the agents of one of the two"
+            ));
+        }
+        warnings
     }
 
     /// What the leader's list of members and the status of an agent show. Every release has these two.
@@ -69,6 +98,8 @@ impl ClusterHealth {
             rival_generation: None,
             second_cluster: None,
             survives_zone_loss: None,
+            zones: BTreeMap::new(),
+            zone_votes: BTreeMap::new(),
             warnings: Vec::new(),
         })
     }

@@ -1,7 +1,7 @@
 //! [`Query`]: the questions that release 0.1.1 and older ones don't know. They have a method of their own, which those refuse, so
 //! they need no new format version. Append variants, never move or remove one.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -32,6 +32,8 @@ pub(crate) enum Query {
     HealthWithRisks { is_forwarded: bool },
     /// Asks a member for its [`MemberProfile`]. Needs the role `member`. Since release 0.1.7.
     Profile,
+    /// As [`HealthWithRisks`](Self::HealthWithRisks), with the zones. Since release 0.1.8.
+    HealthWithZones { is_forwarded: bool },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,8 +41,19 @@ pub(crate) enum QueryReply {
     Slowdowns(Vec<Slowdown>),
     Lease(Result<Option<(Name, HolderInfo)>, RequestError>),
     Health(Result<ClusterHealth, RequestError>),
-    HealthWithRisks { health: ClusterHealth, survives_zone_loss: Option<bool>, warnings: Vec<String> },
+    HealthWithRisks {
+        health: ClusterHealth,
+        survives_zone_loss: Option<bool>,
+        warnings: Vec<String>,
+    },
     Profile(MemberProfile),
+    HealthWithZones {
+        health: ClusterHealth,
+        survives_zone_loss: Option<bool>,
+        warnings: Vec<String>,
+        zones: BTreeMap<NodeId, String>,
+        zone_votes: BTreeMap<String, usize>,
+    },
 }
 
 impl QueryReply {
@@ -49,6 +62,18 @@ impl QueryReply {
         let Ok(mut health) = health else { return Self::Health(health) };
         let warnings = std::mem::take(&mut health.warnings);
         Self::HealthWithRisks { survives_zone_loss: health.survives_zone_loss.take(), warnings, health }
+    }
+
+    /// The reply to [`Query::HealthWithZones`].
+    pub(crate) fn with_zones(health: Result<ClusterHealth, RequestError>) -> Self {
+        let Ok(mut health) = health else { return Self::Health(health) };
+        Self::HealthWithZones {
+            survives_zone_loss: health.survives_zone_loss.take(),
+            warnings: std::mem::take(&mut health.warnings),
+            zones: std::mem::take(&mut health.zones),
+            zone_votes: std::mem::take(&mut health.zone_votes),
+            health,
+        }
     }
 }
 
@@ -87,8 +112,21 @@ impl ClusterHealth {
         is_forwarded: bool,
         within: Duration,
     ) -> Result<Option<Self>, RequestError> {
-        for query in [Query::HealthWithRisks { is_forwarded }, Query::Health { is_forwarded }] {
+        for query in [
+            Query::HealthWithZones { is_forwarded },
+            Query::HealthWithRisks { is_forwarded },
+            Query::Health { is_forwarded },
+        ] {
             match query.ask(transport, address, within).await.map_err(|error| RequestError::from(&error))? {
+                Some(QueryReply::HealthWithZones {
+                    health,
+                    survives_zone_loss,
+                    warnings,
+                    zones,
+                    zone_votes,
+                }) => {
+                    return Ok(Some(Self { survives_zone_loss, zones, zone_votes, warnings, ..health }));
+                }
                 Some(QueryReply::HealthWithRisks { health, survives_zone_loss, warnings }) => {
                     return Ok(Some(Self { survives_zone_loss, warnings, ..health }));
                 }

@@ -115,8 +115,10 @@ def test_page_says_how_safe_the_cluster_is_and_which_voters_must_return(page: Pa
         cluster.wait_for_agents()
         page.goto(f"http://{http}/")
         tolerance = page.locator("#tolerance")
-        zones = "It survives the loss of any one zone."
+        zones = "It survives the loss of any one zone (rack-0: 1 vote, rack-1: 1 vote, rack-2: 1 vote)."
         expect(tolerance).to_have_text(f"The cluster grants, and survives 1 more failure. {zones}")
+        for index in range(4):
+            expect(column(page, "members", "Zone").filter(has_text=f"rack-{index}")).to_have_count(1)
         cluster.agents[1].kill()
         expect(tolerance).to_have_text("The cluster grants, and survives 0 more failures instead of 1.")
         expect(page.locator("#warnings")).to_contain_text("the loss of zone rack-0 would stop the cluster")

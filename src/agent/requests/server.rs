@@ -279,6 +279,9 @@ impl AgentServer {
             Query::HealthWithRisks { is_forwarded } => {
                 QueryReply::with_risks(node.health().report(is_forwarded).await)
             }
+            Query::HealthWithZones { is_forwarded } => {
+                QueryReply::with_zones(node.health().report(is_forwarded).await)
+            }
             Query::Profile => {
                 require_member(caller)?;
                 QueryReply::Profile(self.start.live.profile())

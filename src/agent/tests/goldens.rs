@@ -164,6 +164,7 @@ fn queries_have_their_golden_encodings() {
         ("health", Query::Health { is_forwarded: true }),
         ("health_with_risks", Query::HealthWithRisks { is_forwarded: true }),
         ("profile", Query::Profile),
+        ("health_with_zones", Query::HealthWithZones { is_forwarded: true }),
     ];
     golden::check_all_variants::<Query>(
         &queries.map(|(name, query)| golden::check(&format!("query/{name}"), &query)),
@@ -186,10 +187,17 @@ fn queries_have_their_golden_encodings() {
         second_cluster: None,
         grants_in: Some(delay),
         survives_zone_loss: None,
+        zones: [].into(),
+        zone_votes: [].into(),
         warnings: Vec::new(),
     };
     let at_risk =
         ClusterHealth { survives_zone_loss: Some(false), warnings: vec![text("w")], ..health.clone() };
+    let with_zones = ClusterHealth {
+        zones: [(crate::NodeId::from_bits(7), text("z"))].into(),
+        zone_votes: [(text("z"), 1)].into(),
+        ..at_risk.clone()
+    };
     let profile = MemberProfile { zone: Some(text("z")), is_founder: true, expect: Some(3) };
     let replies = [
         ("slowdowns", QueryReply::Slowdowns(slowdowns)),
@@ -197,6 +205,7 @@ fn queries_have_their_golden_encodings() {
         ("health", QueryReply::Health(Ok(health))),
         ("health_with_risks", QueryReply::with_risks(Ok(at_risk))),
         ("profile", QueryReply::Profile(profile)),
+        ("health_with_zones", QueryReply::with_zones(Ok(with_zones))),
     ];
     let goldens = replies.map(|(name, reply)| golden::check(&format!("query/{name}_reply"), &reply));
     golden::check_all_variants::<QueryReply>(&goldens);

@@ -146,7 +146,12 @@ function missingVotersText(members) {
   return silent.length && needed > 0 ? `Unless this agent is only cut off, ${needed} of these voters must return: ${silent.join(", ")}.` : "";
 }
 
-function showTolerance({ grants, grants_in_ms, failure_tolerance, expected_failure_tolerance, survives_zone_loss, has_quorum }) {
+function zonePromise(zoneVotes) {
+  const zones = Object.entries(zoneVotes ?? {}).map(([zone, votes]) => `${shown(zone)}: ${counted(votes, "vote")}`);
+  return ` It survives the loss of any one zone (${zones.join(", ") || "an agent of an older release leaves out their names"}).`;
+}
+
+function showTolerance({ grants, grants_in_ms, failure_tolerance, expected_failure_tolerance, survives_zone_loss, zone_votes, has_quorum }) {
   const isLow = failure_tolerance < expected_failure_tolerance;
   $("tolerance").className = grants === null ? "bad" : grants && !isLow ? "good" : "warn";
   if (grants === null) {
@@ -156,7 +161,7 @@ function showTolerance({ grants, grants_in_ms, failure_tolerance, expected_failu
   const answer = grants ? "grants" : `grants in ${span(grants_in_ms)}, when the leases of an older one have ended`;
   update($("tolerance"), `The cluster ${answer}, and survives ${counted(failure_tolerance, "more failure")}`
     + (isLow ? ` instead of ${expected_failure_tolerance}.` : ".")
-    + (survives_zone_loss ? " It survives the loss of any one zone." : ""));
+    + (survives_zone_loss ? zonePromise(zone_votes) : ""));
 }
 
 function showNoMajority(past, members) {

@@ -188,7 +188,8 @@ function memberRow(member) {
   const row = keyed(member.agent, make("tr")), heard = member.last_contact_ms;
   const isSilent = isSilentMember(member);
   const problem = isSilent ? `: ${member.problem ?? "check whether it runs"}` : "";
-  row.append(cell("Agent", shown(member.agent)), cell("Address", member.address, "number"), cell("Role", member.role, "short"),
+  row.append(cell("Agent", shown(member.agent)), cell("Address", member.address, "number"),
+    cell("Zone", shown(member.zone ?? "?")), cell("Role", member.role, "short"),
     cell("Last heard", (heard === null ? "not by this leader" : isSilent ? `${span(heard)} ago` : "now") + problem,
       isSilent ? "bad" : "good"),
     heard === null ? cell("Behind", "?") : cell("Behind", member.behind, member.behind > 1000 ? "warn" : ""));
@@ -202,7 +203,8 @@ function showMembers(members) {
 // A member as an agent without a majority knows it.
 function knownMemberRow({ agent, address, voter, isSilent }) {
   const row = keyed(agent, make("tr"));
-  row.append(cell("Agent", shown(agent)), cell("Address", address, "number"), cell("Role", voter ? "voter" : "learner", "short"),
+  row.append(cell("Agent", shown(agent)), cell("Address", address, "number"),
+    cell("Zone", "?"), cell("Role", voter ? "voter" : "learner", "short"),
     isSilent ? cell("Last heard", "doesn't answer this agent", voter ? "bad" : "quiet") : cell("Last heard", "now", "good"),
     cell("Behind", "?"));
   return row;

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use leasehold::{
     Client, MemberError, MemberReport, MemberRole, MemberStatus, ReadError,
     diagnostics::{Diagnostic, SettingNames},
     http,
+    members::ClusterHealth,
 };
 use serde_json::json;
 
@@ -19,8 +21,9 @@ use crate::{
 
 pub(crate) const MEMBERS_HELP: &str = "\
 LAST CONTACT is the age of the last message that the member has acknowledged to
-the leader, and BEHIND the number of log entries that it lacks. Lines with `!`
-say what is wrong with a member, and what to do.
+the leader, and BEHIND the number of log entries that it lacks. ZONE is its
+--zone, or else the host of its address. Lines with `!` say what is wrong with a
+member, and what to do.
 
 A \"learner only\" never votes: it has --learner-only, or it is the agent of
 per_host() on a host without worker processes. A voter that \"wants no vote\" has
@@ -44,7 +47,8 @@ and logs why. That happens when a replaced machine returns: stop one of the two.
 
 Fields of --json, for each member: agent, node, address, role (leader, follower
 or learner), may_vote, last_contact_ms (or null), log_index, behind, stalled_ms
-(or null), problem (why the leader can't connect to it, or null).
+(or null), problem (why the leader can't connect to it, or null), zone (null if
+the leader doesn't know it, or has release 0.1.7 or older).
 
 Without a majority, the command prints the last known members after 5 s, with
 exit code 1. Then it shows only agent, node, address and role (voter or
@@ -91,6 +95,8 @@ Example:
 /// How long `members` looks for a leader with a majority. An election takes less.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// How many of the given agents are asked for the zones, beside the leader.
+const ZONE_SOURCES_MAX: usize = 4;
 
 /// Lists the members as the leader sees them. Without a majority, lists the last known ones, and fails.
 pub(crate) async fn members(args: QueryArgs) -> Result<(), CliError> {
@@ -102,13 +108,14 @@ pub(crate) async fn members(args: QueryArgs) -> Result<(), CliError> {
         return Err(CliError::new("these are the last known members").because(NO_MAJORITY));
     };
     let members = members?;
+    let health = ask_for_zones(&client, &members).await;
     client.close().await;
     if args.json {
-        return output::print_json_lines(
-            members.iter().map(http::json::member).map(crate::aliases::with_old_keys),
-        );
+        let members = members.iter().map(|member| http::json::member_with_zone(member, health.as_ref()));
+        return output::print_json_lines(members.map(crate::aliases::with_old_keys));
     }
-    let mut table = Table::new(&["AGENT", "ADDRESS", "ROLE", "LAST CONTACT", "BEHIND", "NODE"]);
+    let zones = health.map(|health| health.zones).unwrap_or_default();
+    let mut table = Table::new(&["AGENT", "ADDRESS", "ROLE", "LAST CONTACT", "BEHIND", "NODE", "ZONE"]);
     for member in &members {
         let last_contact = member.last_contact;
         table.add_row([
@@ -127,11 +134,27 @@ pub(crate) async fn members(args: QueryArgs) -> Result<(), CliError> {
             // A new leader doesn't know what a silent member has.
             last_contact.map_or("?".to_owned(), |_| member.behind.to_string()),
             member.node.to_string(),
+            zones.get(&member.node).map_or("?", String::as_str).to_owned(),
         ]);
     }
     table.print()?;
     let mut problems = members.iter().filter_map(|member| describe_problem(member, &members));
     problems.try_for_each(|problem| output::print_line(&problem))
+}
+
+/// The first answer with zones. This host may not reach the leader's address, and an agent of an older release passes none on.
+async fn ask_for_zones(client: &Client, members: &[MemberReport]) -> Option<ClusterHealth> {
+    let leader = members.iter().filter(|member| member.role == MemberRole::Leader);
+    let given = client.hosts().into_iter().take(ZONE_SOURCES_MAX);
+    let addresses = Vec::from_iter(leader.map(|leader| leader.address.clone()).chain(given));
+
+    let mut answers = FuturesUnordered::from_iter(addresses.iter().map(|at| client.cluster_health_at(at)));
+    while let Some(answer) = answers.next().await {
+        if answer.as_ref().is_ok_and(|health| !health.zones.is_empty()) {
+            return answer.ok();
+        }
+    }
+    None
 }
 
 /// The problem of a member, and its remedy.

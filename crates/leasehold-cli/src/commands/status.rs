@@ -33,10 +33,11 @@ it survives. Lines with `!` say what is wrong, and what to do. The summary warns
 if the cluster survives fewer failures than --expect or --voters-min implies,
 or if the answering agents show that it has data directories, but would not
 survive a power cut. It warns if the loss of one of several zones would stop the
-cluster, and promises the opposite only if all voters have --zone. With mixed
-storage, it names the absent durable agents that the cluster waits for, and
-warns if the agents in memory could bootstrap alone. It also shows the time left
-of a bootstrap wait. None of these changes the exit code.
+cluster. It promises the opposite only if all voters have --zone, and then names
+the zones with their votes. With mixed storage, it names the absent durable
+agents that the cluster waits for, and warns if the agents in memory could
+bootstrap alone. It also shows the time left of a bootstrap wait. None of these
+changes the exit code.
 Without a quorum, it names the voters that must return, as far as the answering
 agents know; those agents may only be cut off.
 
@@ -64,8 +65,9 @@ moment ago), applied, behind (the committed log entries that it lacks), leases,
 waiters, memory_used and memory_budget (in bytes; see `memory-budget`), durable,
 stopped (the reason, or null), ttl_ms, certificate_expires (null without TLS,
 and for an agent of another cluster), slowdowns, direct (false if another agent
-has asked it), survives_zone_loss (null if unknown, or with one zone), warnings
-(of zones and mixed storage), and grants, grants_in_ms, failure_tolerance and
+has asked it), survives_zone_loss (null if unknown, or with one zone),
+zone_votes (the reachable votes of each zone), warnings (of zones, mixed storage
+and a second cluster), and grants, grants_in_ms, failure_tolerance and
 expected_failure_tolerance (all four null without a quorum).
 Otherwise: detail, waiting_for, member (with its name, and voter). Fencing
 tokens and node ids are strings, because many JSON parsers round large numbers.
@@ -128,9 +130,7 @@ fn print_survey(survey: &Survey, json: bool) -> Result<(), CliError> {
     }
     status_table(survey).print()?;
     output::print_line(&summary::answer(survey))?;
-    if survey.health.as_ref().is_some_and(|health| health.survives_zone_loss == Some(true)) {
-        output::print_line("it survives the loss of any one zone")?;
-    }
+    summary::describe_zones(survey).map_or(Ok(()), |line| output::print_line(&line))?;
     describe_cluster(survey).map_or(Ok(()), |line| output::print_line(&line))?;
     let indirect = results.iter().flat_map(|(_, result)| result).filter(|answer| !answer.is_direct);
     let indirect: Vec<&str> = indirect.map(|answer| answer.status.agent.as_str()).collect();

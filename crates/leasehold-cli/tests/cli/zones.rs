@@ -8,6 +8,27 @@ use crate::{
 const ZONES: [&str; 3] = ["east", "north", "west"];
 
 #[test]
+fn status_and_members_show_the_zones_and_so_a_misspelt_label() {
+    let addresses = free_addresses::<3>();
+    let replicas = Replicas::at(&addresses);
+    let labels = ["east", "\"east\"", "west"];
+    let _agents =
+        [0, 1, 2].map(|n| replicas.spawn(&["agent", "--listen", &addresses[n], "--zone", labels[n]]));
+    replicas.init();
+
+    let promise = r#"it survives the loss of any one zone ("\"east\"": 1 vote, east: 1 vote, west: 1 vote)"#;
+    wait_for(promise, || replicas.output(&["status"]).stdout.contains(promise).then_some(()));
+    assert_eq!(json_lines(&replicas.output(&["status", "--json"]).stdout)[0]["zone_votes"]["west"], 1);
+
+    let members = json_lines(&replicas.output(&["members", "--json"]).stdout);
+    for (address, label) in addresses.iter().zip(labels) {
+        assert!(members.iter().any(|row| row["address"] == *address && row["zone"] == label), "{members:?}");
+    }
+    let table = replicas.output(&["members"]).stdout;
+    assert!(table.lines().any(|row| row.contains(&addresses[2]) && row.ends_with(" west")), "{table}");
+}
+
+#[test]
 #[ignore = "takes more than a minute; .ci/full runs it"]
 fn nine_agents_lose_each_zone_in_turn_and_a_holder_elsewhere_keeps_its_lease() {
     let addresses = free_addresses::<9>();

@@ -24,9 +24,13 @@ struct Zone {
 }
 
 impl MembershipManager {
-    /// Adds the warnings, and whether the cluster survives the loss of a zone.
+    /// Adds the warnings, the zones, and whether the cluster survives the loss of one.
     pub(crate) fn add_risks(&self, health: &mut ClusterHealth, members: &[MemberReport]) {
         let membership = self.consensus.membership();
+        for (node, seat) in membership.members.iter().filter(|(node, _)| self.profile_of(**node).is_some()) {
+            health.zones.insert(*node, self.zone_of(*node, &seat.member));
+        }
+
         let reachable = members.iter().filter(|member| member.is_reachable(&self.timing));
         self.add_zone_risks(health, &membership, &reachable.map(|member| member.node).collect());
 
@@ -67,7 +71,13 @@ impl MembershipManager {
             zone.votes += usize::from(seat.is_voter);
             zone.has_unlabelled_voter |= seat.is_voter && profile.zone.is_none();
         }
-        if zones.len() < 2 || membership.is_joint || !membership.is_committed {
+        if membership.is_joint || !membership.is_committed {
+            return;
+        }
+
+        let voting = zones.iter().filter(|(_, zone)| zone.votes > 0);
+        health.zone_votes = voting.map(|(name, zone)| (name.clone(), zone.votes)).collect();
+        if zones.len() < 2 {
             return;
         }
 

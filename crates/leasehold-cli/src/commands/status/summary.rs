@@ -42,6 +42,18 @@ pub(super) fn answer(survey: &Survey) -> String {
     )
 }
 
+/// The second line, if the cluster survives the loss of a zone. It names the zones, so that an operator notices a wrong label.
+pub(super) fn describe_zones(survey: &Survey) -> Option<String> {
+    let health = survey.health.as_ref().filter(|health| health.survives_zone_loss == Some(true))?;
+    let describe =
+        |(zone, votes): (&String, &usize)| format!("{}: {}", escape(zone), counted(*votes, "vote"));
+    let mut zones = Vec::from_iter(health.zone_votes.iter().map(describe)).join(", ");
+    if zones.is_empty() {
+        zones = "an agent of an older release leaves out their names".to_owned();
+    }
+    Some(format!("it survives the loss of any one zone ({zones})"))
+}
+
 pub(super) fn describe_wait(left: Duration) -> String {
     format!(
         "the cluster waits until the leases of an older one have ended, and grants by itself in {}",
@@ -65,15 +77,10 @@ pub(super) fn find_problems(survey: &Survey) -> Vec<String> {
             counted(health.failure_tolerance, "failure")
         )
     });
-    let second = health.second_cluster.map(|cluster| {
-        format!(
-            "a second cluster ({cluster}) shares an address with this one; if the founders have formed it after a loss of their data, stop the agents of the older cluster; if an agent has run alone and is meant to join, start it with an empty data directory"
-        )
-    });
     let power_cut = describe_votes_in_memory(survey);
-    let of_leader = health.warnings.iter().map(|warning| SettingNames::Flags.translate(warning));
+    let warnings = health.all_warnings().into_iter().map(|warning| SettingNames::Flags.translate(&warning));
     let wait = health.grants_in.map(describe_wait);
-    wait.into_iter().chain(too_few).chain(power_cut).chain(of_leader).chain(second).collect()
+    wait.into_iter().chain(too_few).chain(power_cut).chain(warnings).collect()
 }
 
 /// Warns if a power cut would leave data directories without a majority of the votes. Only an agent that answers tells its storage.

@@ -30,6 +30,8 @@ const ROUND_TRIPS: u32 = 5;
 const SLOWER_LINK: Duration = Duration::from_millis(100);
 /// How long the address of a member may be silent until the connected agent asks it as well.
 const DIRECT_WAIT: Duration = Duration::from_millis(100);
+/// How many agents are asked for the health. Each of them asks the leader.
+const HEALTH_SOURCES_MAX: usize = 16;
 
 /// What an agent has answered.
 pub(super) struct Answer {
@@ -107,17 +109,12 @@ impl Survey {
         let more = &addresses_in(latest(&first, &results)) - &known;
         results.extend(join_all(more.iter().map(&ask)).await);
         let latest = latest(&first, &results).clone();
-        let health = timeout_on_links(
-            client,
-            remaining().max(HEALTH_TIME_MIN),
-            ask_for_health(client, &latest, &results),
-        );
+        let health = ask_for_health(client, &latest, &results, remaining().max(HEALTH_TIME_MIN));
         let (health, aliases) =
             join(health, silent_aliases::find(&results, &latest.members, remaining())).await;
         results.retain(|(address, result)| result.is_ok() || !aliases.contains(address));
         remove_aliases(&mut results, &mut asked);
-        let mut survey =
-            Self { results, asked, latest: Some(latest), health: health.flatten(), ..Self::default() };
+        let mut survey = Self { results, asked, latest: Some(latest), health, ..Self::default() };
         survey.discount_missing_voters();
         Ok(survey)
     }
@@ -189,21 +186,39 @@ fn latest<'a>(first: &'a StatusReport, results: &'a [(String, StatusResult)]) ->
     same_cluster.max_by_key(|status| (status.has_quorum, status.applied)).unwrap_or(first)
 }
 
-/// Asks an agent with a majority: one of this release if possible, because older ones tell less, and then the leader.
+/// Asks an agent with a majority: one of this release if possible, because older ones tell less, and then the leader. Further agents
+/// add the other clusters that only they know.
 async fn ask_for_health(
     client: &Client,
     latest: &StatusReport,
     results: &[(String, StatusResult)],
+    within: Duration,
 ) -> Option<ClusterHealth> {
-    let answers = results.iter().filter_map(|(address, result)| Some((address, result.as_ref().ok()?)));
-    let (address, _) = answers
-        .filter(|(_, it)| {
-            it.is_direct && it.status.cluster == latest.cluster && has_quorum(&it.status, results)
-        })
-        .max_by_key(|(_, it)| {
-            (it.status.version == env!("CARGO_PKG_VERSION"), it.status.role == MemberRole::Leader)
-        })?;
-    client.cluster_health_at(address).await.ok()
+    let mut sources = Vec::new();
+    for (address, result) in results {
+        if let Ok(Answer { status, is_direct: true, .. }) = result
+            && status.cluster == latest.cluster
+            && has_quorum(status, results)
+        {
+            sources.push((
+                status.version == env!("CARGO_PKG_VERSION"),
+                status.role == MemberRole::Leader,
+                address,
+            ));
+        }
+    }
+    sources.sort();
+
+    let best = sources.iter().rev().take(HEALTH_SOURCES_MAX);
+    let answers =
+        best.map(|(.., address)| timeout_on_links(client, within, client.cluster_health_at(address)));
+    let mut answers = join_all(answers).await.into_iter().map(|answer| answer?.ok());
+    let mut health = answers.next()??;
+    for other in answers.flatten() {
+        health.second_cluster = health.second_cluster.or(other.second_cluster);
+        health.rival_generation = health.rival_generation.or(other.rival_generation);
+    }
+    Some(health)
 }
 
 /// Asks an agent at its address, and through the connected agent, which has told the `first` status.

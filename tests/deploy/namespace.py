@@ -68,11 +68,12 @@ class Namespace:
         output = run("sh", "-ec", f"exec 2>&1\n{commands}", env=self.environment, timeout=RECOVERY_S)
         assert "warning" not in output.lower(), output
 
-    def request(self, path, api="api/v1", body=None):
+    def request(self, path, api="api/v1", body=None, method=None):
         """For loops: each start of kubectl takes processor time from the agents."""
         url = f"{self.server}/{api}/namespaces/{self.name}/{path}"
         headers = self.headers | {"Content-Type": "application/json"}
-        with urlopen(Request(url, body and json.dumps(body).encode(), headers), timeout=60, context=self.tls) as answer:
+        request = Request(url, body and json.dumps(body).encode(), headers, method=method)
+        with urlopen(request, timeout=60, context=self.tls) as answer:
             return json.load(answer)
 
     def create(self, kind, name, spec):

@@ -5,6 +5,7 @@ import os
 import signal
 import time
 
+import object_nodes
 import pytest
 from namespace import RECOVERY_S, STALL_S, Namespace
 from support import wait_for
@@ -23,6 +24,21 @@ def test_rollout_and_drain_keep_the_leases(app, image):
         assert not [line for line in warnings if "lists this agent" in line]
 
         app.drain()
+
+
+@pytest.mark.parametrize("zones", [[None, None, None], ["a", "a", "a"], ["a", "a", "b"]], ids=str)
+def test_each_of_three_nodes_has_one_pod_after_every_rollout(app: Namespace, zones: list[str | None]) -> None:
+    nodes = object_nodes.create(app, zones)
+    app.apply("embedded", patch=object_nodes.patch(app))
+
+    def is_rolled_out() -> bool:
+        object_nodes.run_pods(app)
+        return app.is_rolled_out()
+
+    for release in range(10):
+        app.kubectl("set", "env", app.workload, f"RELEASE={release}")
+        wait_for("the rollout", is_rolled_out)
+        assert sorted(pod["spec"]["nodeName"] for pod in app.pods().values()) == nodes, f"rollout {release}"
 
 
 def test_pods_are_ready_in_the_bootstrap_wait_and_a_rollout_waits_for_its_end(app: Namespace) -> None:

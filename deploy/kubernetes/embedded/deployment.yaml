@@ -42,6 +42,9 @@ spec:
                 labelSelector:
                   matchLabels:
                     app.kubernetes.io/name: app
+                # Otherwise a rollout often ends with two pods on one node. Kubernetes 1.29 and 1.30 ignore this by default.
+                # Remove it before 1.29.
+                matchLabelKeys: [pod-template-hash]
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532

@@ -6,6 +6,9 @@
 //!
 //! A pause that ends while the successor begins must find the same place in two processes: see `steps.rs`. A pause doesn't
 //! delay a request that has been sent: see `request_faults.rs`.
+//!
+//! A successor may need a ttl or more until it writes, and most sites may be those of leases that no other agent wants. So a *long
+//! pause* chooses a lease instead of a site.
 
 mod request_faults;
 mod requests;
@@ -13,14 +16,19 @@ mod steps;
 
 use std::{
     cell::{Cell, RefCell},
+    collections::BTreeSet,
     panic::Location,
     time::Duration,
 };
 
 use tokio::sync::{Mutex, Notify, oneshot};
 
-use self::{request_faults::RequestFault, requests::Requests, steps::Steps};
 pub(super) use self::{request_faults::random_request_faults, requests::Interception};
+use self::{
+    request_faults::{HEAD_START, RequestFault},
+    requests::Requests,
+    steps::Steps,
+};
 use super::{
     environment::NemesisOp,
     executor::{Rng, RngStream},
@@ -29,6 +37,7 @@ use super::{
     swarm,
 };
 use crate::{
+    rpc::ChangeKind,
     runtime::{self, Either, program_event::LeaseIdentity},
     types::Name,
 };
@@ -49,6 +58,10 @@ const SUCCESSOR_PAUSE: Duration = Duration::from_millis(100);
 const SUCCESSOR_TIME: Duration = Duration::from_millis(500);
 /// What a change of the holder takes beyond the ttl, if the leader changes too.
 const HANDOVER_TIME: Duration = Duration::from_millis(1_500);
+/// A long pause outlasts the lease by this time at least.
+const LONG_PAUSE_EXCESS_MIN: Duration = Duration::from_secs(3);
+/// How often a long pause looks for a holder.
+const HOLDER_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) fn is_aimed(fault: &Fault) -> bool {
     matches!(
@@ -58,6 +71,7 @@ pub(super) fn is_aimed(fault: &Fault) -> bool {
             | Fault::CrashAfterCheck
             | Fault::LateRequest
             | Fault::LostAnswer
+            | Fault::LongPause
     )
 }
 
@@ -70,6 +84,13 @@ pub(super) fn random_faults(seed: u64, agents: usize, span: Duration) -> Vec<Sch
     // Some programs write only once after a grant. But a swarm may allow no other grant, and a correct program must get to write.
     let hits_first_write = rng.below(4) == 0 && !has_swarm;
     let mut at = Duration::from_millis(if hits_first_write { 0 } else { rng.between(1_000, 3_000) });
+
+    // A long pause needs most of the fault time, so it gets the first turn. The faults of a swarm might keep its successor away.
+    if !hits_first_write && !has_swarm && at + WRITE_TIME < span {
+        let start = at - 2 * HEAD_START;
+        faults.push(ScheduledFault::new(start, LONG_PAUSE_EXCESS_MIN.min(span - start), Fault::LongPause));
+    }
+
     while at + WRITE_TIME < span {
         let (fault, duration_ms) = match rng.below(6) {
             0 => (Fault::CrashAfterCheck, rng.between(20, 500)),
@@ -126,18 +147,31 @@ pub(super) async fn run(
         aim.busy_until.set(Some(sim.now() + duration));
         ScheduledFault::new(scheduled.start, duration, fault)
     };
-    let long_pause = |agent, ttl| {
+    let pause_beyond_ttl = |agent, ttl| {
         let duration = time_until_grant(sim, ttl).saturating_add(scheduled.duration);
         for_at_most(duration, Fault::Pause(Target::Agent(agent)))
     };
 
+    let choice = sim.seed().wrapping_add(number as u64);
+    if scheduled.fault == Fault::LongPause {
+        let Ok((agent, lease)) = runtime::timeout(left(), choose_lease(sim, &mut rng)).await else { return };
+        let ttl = aim.steps.borrow().longest_ttl_of(agent);
+
+        // A holder without an await in that time is paused where it is.
+        receive_within(SITE_WAIT.min(left()), aim.arm(choice, Some(lease), &mut rng, sim.now())).await;
+        let duration = time_until_grant(sim, ttl).saturating_add(scheduled.duration.max(ttl * 3 / 2));
+        inject(for_at_most(duration, Fault::Pause(Target::Agent(agent)))).await;
+        sim.sleep(SUCCESSOR_TIME).await;
+        return aim.busy_until.set(None);
+    }
+
     if scheduled.fault != Fault::PauseUntilSuccessor {
         drop(turn);
-        let hit = aim.arm(sim.seed().wrapping_add(number as u64), &mut rng, sim.now());
+        let hit = aim.arm(choice, None, &mut rng, sim.now());
         let Some((agent, ttl)) = receive_within(left(), hit).await else { return };
         let plain = match scheduled.fault {
             Fault::CrashAfterCheck => for_at_most(scheduled.duration, Fault::Crash(Target::Agent(agent))),
-            _ => long_pause(agent, ttl),
+            _ => pause_beyond_ttl(agent, ttl),
         };
         return inject(plain).await;
     }
@@ -145,7 +179,7 @@ pub(super) async fn run(
     let hit = aim.steps.borrow_mut().expect_holder(&mut rng, sim.now());
     let Some(holder) = receive_within(left(), hit).await else { return };
     sim.sleep(STEP_TIME).await;
-    let pause = inject(long_pause(holder.agent, holder.ttl));
+    let pause = inject(pause_beyond_ttl(holder.agent, holder.ttl));
 
     // Some bugs show only after the successor has written, so short runs need long pauses, too.
     let is_last = left() < 2 * (time_until_grant(sim, holder.ttl) + HANDOVER_TIME);
@@ -162,6 +196,26 @@ pub(super) async fn run(
         .await;
     sim.sleep(SUCCESSOR_TIME).await;
     aim.busy_until.set(None);
+}
+
+/// Waits until a lease is held. Returns one, with its agent.
+async fn choose_lease(sim: &Sim, rng: &mut Rng) -> (usize, LeaseKey) {
+    loop {
+        let mut contended = BTreeSet::new();
+        sim.recorder().write(|history| {
+            for (_, _, changed) in history.changes() {
+                if let ChangeKind::Queued { name, .. } = &changed.change.kind {
+                    contended.insert(name.clone());
+                }
+            }
+        });
+
+        let chosen = sim.aim().steps.borrow().choose_lease(&contended, rng);
+        match chosen {
+            Some(lease) => return lease,
+            None => sim.sleep(HOLDER_INTERVAL).await,
+        }
+    }
 }
 
 /// A hit in the last moment counts, because its process may be paused already.
@@ -238,6 +292,8 @@ struct Site {
 /// A fault that waits for its await.
 struct ArmedFault {
     choice: u64,
+    /// If there is one, the fault takes any site of this lease, and no other.
+    lease: Option<LeaseKey>,
     /// In tasks of tokio, it chooses among this many first awaits. The later ones are mostly those of unrelated tasks.
     task_awaits: u64,
     since: Duration,
@@ -256,7 +312,7 @@ pub(super) struct Aim {
     has_peers: Cell<bool>,
     /// Two faults at once could leave no majority that passes the lease on.
     busy_until: Cell<Option<Duration>>,
-    /// Locked by a [`Fault::PauseUntilSuccessor`] or a late request, so that it delays other faults, and doesn't replace them.
+    /// Locked by a [`Fault::PauseUntilSuccessor`], a long pause or a late request, so that it delays other faults, and doesn't replace them.
     turn: Mutex<()>,
 }
 
@@ -293,11 +349,17 @@ impl Aim {
         steps.handle_grant(agent, identity, name, check)
     }
 
-    fn arm(&self, choice: u64, rng: &mut Rng, since: Duration) -> oneshot::Receiver<(usize, Duration)> {
+    fn arm(
+        &self,
+        choice: u64,
+        lease: Option<LeaseKey>,
+        rng: &mut Rng,
+        since: Duration,
+    ) -> oneshot::Receiver<(usize, Duration)> {
         let (hit, receiver) = oneshot::channel();
         self.sites.borrow_mut().iter_mut().for_each(|site| site.runs = 0);
         let task_awaits = [2, 4, AWAITS_MAX][rng.below(3) as usize];
-        self.armed.replace(Some(ArmedFault { choice, task_awaits, since, hit }));
+        self.armed.replace(Some(ArmedFault { choice, lease, task_awaits, since, hit }));
         receiver
     }
 
@@ -323,7 +385,11 @@ impl Aim {
         site.awaits = site.awaits.max(position + 1);
 
         let is_hit = |fault: &mut ArmedFault| {
-            if fault.choice % count != index as u64 && now < fault.since + SITE_WAIT {
+            let is_site = match fault.lease {
+                Some(lease) => lease == check.lease,
+                None => fault.choice % count == index as u64 || now >= fault.since + SITE_WAIT,
+            };
+            if !is_site {
                 return false;
             }
             site.runs += u64::from(position == 0);

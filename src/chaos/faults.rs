@@ -120,6 +120,12 @@ pub enum Fault {
     /// One [request](super::Remote::call) of any agent runs, but its answer is lost. In a third of the cases, the caller gets its
     /// error first, and the request runs up to a second later. The fault waits for a request during its duration.
     LostAnswer,
+    /// Pauses one holder at an await, for 2.5 times the longest ttl in its process. So the holder wakes up well after the first writes
+    /// of its successor, also if that one takes its time. Of several leases, it prefers those that have had a waiter.
+    ///
+    /// The pause is longer by the lock delay, and outlasts the lease by the fault's duration at least. It ends a second before the fault
+    /// time at the latest. Other faults after a check wait for its end.
+    LongPause,
 }
 
 /// The number of spare agents in the cluster of a swarm, in addition to its founders.
@@ -168,6 +174,7 @@ impl Fault {
             | Self::PauseUntilSuccessor
             | Self::LateRequest
             | Self::LostAnswer
+            | Self::LongPause
             | Self::Failpoints(_) => None,
         }
     }
@@ -181,6 +188,7 @@ impl Fault {
             Self::CrashAfterCheck => "crash after a check",
             Self::PauseAfterCheck => "pause after a check",
             Self::PauseUntilSuccessor => "pause until the successor begins",
+            Self::LongPause => "long pause of a holder",
             Self::LateRequest => "late request",
             Self::LostAnswer => "lost answer",
             Self::PowerLoss(_) => "power loss",

@@ -106,7 +106,8 @@ impl LastingFaults {
             | Fault::CrashAfterCheck
             | Fault::PauseUntilSuccessor
             | Fault::LateRequest
-            | Fault::LostAnswer => {}
+            | Fault::LostAnswer
+            | Fault::LongPause => {}
         }
     }
 }

@@ -437,7 +437,8 @@ fn start(sim: &Sim, fault: &Fault, agent: usize, cuts: &[(usize, usize)]) {
         | Fault::CrashAfterCheck
         | Fault::PauseUntilSuccessor
         | Fault::LateRequest
-        | Fault::LostAnswer => {}
+        | Fault::LostAnswer
+        | Fault::LongPause => {}
         Fault::LoseDisk(_, joins) => sim.nemesis(NemesisOp::Wipe { agent, joins: *joins }),
         Fault::SwapAddresses(_) => {
             let [one, other] = swapped(sim, agent);
@@ -507,7 +508,8 @@ fn undo(sim: &Sim, fault: &Fault, agent: usize, cuts: &[(usize, usize)]) {
         | Fault::CrashAfterCheck
         | Fault::PauseUntilSuccessor
         | Fault::LateRequest
-        | Fault::LostAnswer => {}
+        | Fault::LostAnswer
+        | Fault::LongPause => {}
     }
 }
 

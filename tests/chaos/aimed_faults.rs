@@ -334,3 +334,41 @@ fn crash_without_destructors_unlocks_the_file_of_a_write_lease() {
     });
     run.run().unwrap();
 }
+
+/// A writer that doesn't notice the loss of its lease before the end of a batch.
+async fn write_batches(sim: Sim, agent: Agent, tokens: Rc<RefCell<Vec<Token>>>) {
+    let Ok(lease) = agent.lease("index").ttl(10 * S).acquire().await else { return };
+    // Only the first holder has no data to load.
+    if !tokens.borrow().is_empty() {
+        sim.sleep(8 * S).await;
+    }
+    while lease.check().is_ok() {
+        for _ in 0..20 {
+            sim.sleep(100 * MS).await;
+            tokens.borrow_mut().push(lease.token());
+        }
+    }
+}
+
+#[test]
+#[ignore = "slow without optimisation; `.ci/full` runs it"]
+fn stale_writer_beside_other_leases_is_found_by_five_of_twenty_seeds() {
+    let is_found = |seed: &u64| {
+        let sim = Sim::builder().seed(*seed).faults(FaultPlan::aimed_at_holders()).fault_time(40 * S);
+        let run = sim.workload(|sim| async move {
+            let tokens = Rc::new(RefCell::default());
+            for index in 0..sim.agents() {
+                let writer = (sim.clone(), tokens.clone());
+                sim.respawn_on(index, move |agent| write_batches(writer.0.clone(), agent, writer.1.clone()));
+                let client_sim = sim.clone();
+                sim.respawn_on(index, move |agent| show_presence(client_sim.clone(), agent, index));
+            }
+            sim.healed().await;
+            tokens.take()
+        });
+        !run.run().unwrap().value.is_sorted()
+    };
+    let found: Vec<u64> = (0..20).filter(is_found).collect();
+    println!("found by the seeds {found:?}");
+    assert!(found.len() >= 5);
+}

@@ -79,6 +79,7 @@ fn a_failed_check_gets_its_moment_its_fault_its_holders_its_notes_and_a_timeline
     ] {
         assert!(text.contains(part), "{part}: {text}");
     }
+    assert!(!text.contains("std::time::Instant"), "{text}");
     let page = fs::read_to_string(failure.timeline.as_ref().unwrap()).unwrap();
     assert!(
         page.contains("writes &lt;b&gt;late") && !page.contains("<b>late") && page.contains("notes of 0")
@@ -146,6 +147,7 @@ fn the_report_says_that_a_replay_differs() {
     let failure = result.unwrap_err();
     assert!(failure.is_repeatable == Some(false) && failure.shrunk.is_none() && failure.timeline.is_some());
     assert!(failure.to_string().contains("A replay of the seed DIFFERS"), "{failure}");
+    assert!(failure.to_string().contains("std::time::Instant"), "{failure}");
     assert!(!failure.to_string().contains("^^^ the violation"), "{failure}");
 }
 

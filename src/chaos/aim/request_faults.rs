@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use super::{
-    SITE_WAIT, SUCCESSOR_TIME, WRITE_TIME, end_early, is_aimed, receive_within,
+    SITE_WAIT, SUCCESSOR_TIME, WRITE_TIME, end_early, receive_within,
     requests::{HeldRequest, SuccessorRequest},
     time_until_grant,
 };
@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// Late requests begin this long before a group of pauses, so that they get their turn first.
-const HEAD_START: Duration = Duration::from_millis(5);
+pub(super) const HEAD_START: Duration = Duration::from_millis(5);
 /// A holder that sends no request for this long may send one only after a grant.
 const QUIET_TIME: Duration = SITE_WAIT.saturating_mul(2);
 /// Some late requests wait this much longer, because the successor's first request may be for another of its leases.
@@ -51,7 +51,9 @@ pub(in crate::chaos) fn random_request_faults(
     };
 
     // Each group of aimed faults ends with a plain pause or a crash.
-    for last in others.iter().filter(|it| is_aimed(&it.fault) && it.fault != Fault::PauseUntilSuccessor) {
+    for last in
+        others.iter().filter(|other| matches!(other.fault, Fault::PauseAfterCheck | Fault::CrashAfterCheck))
+    {
         for _ in 0..rng.below(4).max(rng.below(4)) {
             add(last.start.saturating_sub(HEAD_START), rng.between(3_000, 6_000), Fault::LateRequest);
         }

@@ -161,6 +161,29 @@ impl Steps {
         receiver
     }
 
+    /// A lease that is held, and its agent. One with a `contended` name is preferred, because it will have a successor.
+    pub(super) fn choose_lease(
+        &self,
+        contended: &BTreeSet<Name>,
+        rng: &mut Rng,
+    ) -> Option<(usize, LeaseKey)> {
+        let is_contended = |holder: &&Holder| {
+            let name = self.leases.get(&holder.lease).and_then(|granted| granted.name.as_ref());
+            name.is_some_and(|name| contended.contains(name))
+        };
+        let mut holders: Vec<&Holder> = self.holders.iter().filter(is_contended).collect();
+        if holders.is_empty() {
+            holders.extend(&self.holders);
+        }
+        let holder = holders.get(rng.below(holders.len().max(1) as u64) as usize)?;
+        Some((holder.agent, holder.lease))
+    }
+
+    pub(super) fn longest_ttl_of(&self, agent: usize) -> Duration {
+        let of_agent = self.holders.iter().filter(|holder| holder.agent == agent);
+        of_agent.map(|holder| holder.ttl).max().unwrap_or_default()
+    }
+
     pub(super) fn knows(&self, lease: LeaseKey) -> bool {
         self.leases.contains_key(&lease)
     }

@@ -24,7 +24,7 @@ pub(super) const CHECK: &str = "check";
 pub(super) const RUN: &str = "run";
 /// The maximum number of violations in the text.
 const VIOLATIONS_SHOWN: usize = 5;
-/// Nothing shows that a program has read the real clock, and its failure can look like any other.
+/// Nothing shows that a program has read the real clock, so the report [goes by the symptoms](Failure::may_be_of_real_clock).
 const REAL_CLOCK_HINT: &str =
     "`std::time::Instant` isn't simulated. If the program takes deadlines from it, use tokio's `Instant`.";
 
@@ -142,6 +142,16 @@ impl Failure {
         self.violations.first().is_some_and(|violation| [CHECK, RUN].contains(&violation.rule))
     }
 
+    /// A deadline from the real clock passes at once, never, or at another step in each replay. So the program then fails without any
+    /// fault, makes no progress, or doesn't repeat its run.
+    fn may_be_of_real_clock(&self) -> bool {
+        let shown = self.shown();
+        let needs_no_fault = shown.schedule.is_empty();
+        let may_hang =
+            self.is_repeatable.is_some() && shown.is_of_check() && shown.details.located_until.is_none();
+        shown.is_of_program() && (needs_no_fault || may_hang || self.is_repeatable == Some(false))
+    }
+
     /// What is known about the moment among the events.
     fn mark(&self) -> &'static str {
         let shown = self.shown();
@@ -230,7 +240,7 @@ impl fmt::Display for Failure {
             context::write_holders(f, &shown.history, shown.moment())?;
             context::write_events(f, shown, self.mark())?;
             self.write_repeatability(f)?;
-            if shown.is_of_program() {
+            if self.may_be_of_real_clock() {
                 writeln!(f, "{REAL_CLOCK_HINT}")?;
             }
         }

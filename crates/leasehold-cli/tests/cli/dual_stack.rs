@@ -63,6 +63,8 @@ fn agent_with_ipv4_forms_no_cluster_beside_one_with_only_ipv6() {
     let mut old = site.agent("old", "[::1]");
     let cluster = ready(&mut old, "cluster");
 
+    // The old agent keeps the old file. Otherwise it would call the new agent, as a machine without IPv4 can't.
+    fs::remove_file(site.dir.path().join("hosts")).unwrap();
     site.publish(&["::1", &site.ipv4[0]]);
     assert_eq!(ready(&mut site.agent("new", &site.ipv4[0]), "cluster"), cluster);
 }

@@ -19,6 +19,8 @@ mod copied_directories;
 mod crashed_holder;
 mod disaster_recovery;
 mod documented_commands;
+#[cfg(target_os = "linux")]
+mod dual_stack;
 #[path = "../../../../tests/common/effort.rs"]
 mod effort;
 mod errors;
@@ -69,6 +71,7 @@ mod revoke;
 mod run;
 mod run_under_load;
 mod run_watchdog;
+mod second_cluster;
 mod secret;
 mod sets;
 mod signal_exit;

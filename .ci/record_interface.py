@@ -1,10 +1,11 @@
-"""Writes a Rust file that uses every public item of a release, one item a line.
+"""Appends the new public items of a release to `tests/released/interface.rs.in`, one use of an item a line.
 
-The file compiles as long as the library keeps the release's interface. `.ci/released` checks that. To record a release:
+The file compiles as long as the library keeps the interface of every release. `.ci/released` checks that. To record a
+release, run the first command in its source, and the second in today's:
 
     RUSTC_BOOTSTRAP=1 cargo rustdoc --lib --features chaos,conformance,http,lan,metrics,object_store-0_14,tls \\
         -- -Z unstable-options --output-format json
-    python3 .ci/record_interface.py target/doc/leasehold.json > tests/released/VERSION/interface.rs.in
+    python3 .ci/record_interface.py target/doc/leasehold.json VERSION
 
 rustdoc's JSON changes with the compiler: this script reads that of Rust 1.95. Its output suits every compiler.
 """
@@ -18,10 +19,7 @@ from typing import Any
 
 Json = dict[str, Any]
 
-HEADER = """\
-// Uses every public item of a release. Written by `.ci/record_interface.py`. Never change a line.
-#![allow(warnings)]
-fn send(future: impl Send) {}"""
+RECORDED = Path(__file__).resolve().parent.parent / "tests/released/interface.rs.in"
 
 # rustdoc names the module that defines an item, which can be private.
 PUBLIC_PATHS = {
@@ -300,11 +298,19 @@ class Interface:
 
 
 def main() -> None:
-    interface = Interface(json.loads(Path(sys.argv[1]).read_text()))
-    print(HEADER)
-    for path, item in interface.items:
-        for line in interface.uses(path, item):
-            print(f"const _: () = {{ {line} }};")
+    if len(sys.argv) != 3:
+        sys.exit("usage: python3 .ci/record_interface.py JSON VERSION")
+    crate = json.loads(Path(sys.argv[1]).read_text())
+    version = sys.argv[2]
+    if crate["crate_version"] != version:
+        sys.exit(f"the JSON describes {crate['crate_version']}; run rustdoc in the source of {version}")
+
+    recorded = set(RECORDED.read_text().splitlines())
+    interface = Interface(crate)
+    uses = [use for path, item in interface.items for use in interface.uses(path, item)]
+    lines = [f"// New in {version}.", *(f"const _: () = {{ {use} }};" for use in uses)]
+    with RECORDED.open("a") as file:
+        file.writelines(f"{line}\n" for line in dict.fromkeys(lines) if line not in recorded)
 
 
 if __name__ == "__main__":

@@ -10,6 +10,9 @@
 //! `fence/file.rs` says why a fence in a file survives crashes, and why its calls never overlap.
 
 mod file;
+#[cfg(feature = "test-support")]
+#[path = "tests/fuzz_fence.rs"]
+pub(crate) mod fuzz;
 
 use std::{
     io,

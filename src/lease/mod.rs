@@ -40,6 +40,14 @@ pub(crate) mod time_limit;
 mod transfer;
 mod watch;
 
+/// The fuzz targets for what leases store.
+#[cfg(feature = "test-support")]
+pub(crate) mod fuzz {
+    #[cfg(feature = "object_store-0_14")]
+    pub(crate) use super::fenced_object::fuzz::fenced_object;
+    pub(crate) use super::{fence::fuzz::fence_file, shards::fuzz::worker_metadata};
+}
+
 use std::{
     fmt,
     future::Future,

@@ -102,6 +102,8 @@ use std::{path::PathBuf, time::Duration};
 #[cfg(any(target_os = "linux", target_vendor = "apple"))]
 #[doc(hidden)]
 pub use self::system::HostAgent;
+#[cfg(all(feature = "test-support", any(target_os = "linux", target_vendor = "apple")))]
+pub(crate) use self::system::fuzz;
 pub use self::{
     error::LocalError,
     per_host::{PerHost, PerHostError},

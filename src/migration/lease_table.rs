@@ -17,7 +17,7 @@ use crate::{
 pub(super) const BUDGET_BYTES: u64 = 6 << 30;
 /// The index of the log entry that sets it.
 pub(super) const BUDGET_INDEX: u64 = 1;
-const SNAPSHOT_MAGIC: &[u8] = b"LHTABLE\n";
+pub(super) const SNAPSHOT_MAGIC: &[u8] = b"LHTABLE\n";
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Proposal {

@@ -34,6 +34,9 @@
 //! The old files are only read. The new content is written beside them, read back, and put in their place by
 //! `src/storage/atomic_replace.rs`. `src/storage/format_3.rs` says from which moment it counts.
 
+#[cfg(feature = "test-support")]
+#[path = "tests/fuzz.rs"]
+pub(crate) mod fuzz;
 mod lease_table;
 mod old_files;
 mod old_log;

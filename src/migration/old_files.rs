@@ -27,7 +27,7 @@ pub(super) const IDENTITY: &str = "identity";
 const SNAPSHOT_PREFIX: &str = "snapshot-";
 
 #[derive(Deserialize)]
-struct Identity {
+pub(super) struct Identity {
     node_id: NodeId,
     cluster_id: Option<ClusterId>,
     agent: AgentName,
@@ -138,7 +138,7 @@ fn read_snapshot(dir: &Path, acknowledged: u64) -> Result<Option<(Bytes, Bytes)>
 }
 
 /// The description and the table in a snapshot file. `None` if it is damaged.
-fn split_snapshot(file: &Bytes) -> Option<(Bytes, Bytes)> {
+pub(super) fn split_snapshot(file: &Bytes) -> Option<(Bytes, Bytes)> {
     let mut rest = file.strip_prefix(b"leasesnp")?.strip_prefix(&[FORMAT_3])?;
     let (meta_bytes, table_bytes) = (rest.try_get_u32_le().ok()?, rest.try_get_u64_le().ok()?);
     let mut hasher = crc32fast::Hasher::new();

@@ -405,7 +405,7 @@ impl Consensus {
     }
 
     /// The same for one command.
-    #[cfg(any(test, feature = "chaos"))]
+    #[cfg(any(test, feature = "chaos", feature = "test-support"))]
     pub(crate) async fn propose(&self, command: Entry) -> Result<Outcome, ConsensusError> {
         self.propose_all(vec![Ok(command)]).await.remove(0)
     }

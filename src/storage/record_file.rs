@@ -77,7 +77,7 @@ fn encode_records(records: impl IntoIterator<Item: AsRef<[u8]>>) -> Vec<u8> {
 }
 
 /// The first record, and what comes after it. `None` at the end, and if the record is damaged.
-fn split_record(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+pub(super) fn split_record(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (length, rest) = bytes.split_first_chunk::<LENGTH_BYTES>()?;
     let (record, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
     Some((verify_checksum(record).ok()?, rest))

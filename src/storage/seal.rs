@@ -54,8 +54,8 @@ pub(super) const SEAL_TEMPORARY: &str = "seal.new";
 const STOP_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The content of the file: encoded by the codec, with its crc32 at the end.
-#[derive(Serialize, Deserialize)]
-struct Seal {
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct Seal {
     identity: IdentityFile,
     /// The file that this content was written to.
     file: FileId,

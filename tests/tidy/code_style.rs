@@ -22,7 +22,7 @@ fn files_have_no_tabs_and_no_trailing_whitespace() {
         "tests",
         "benches",
         "examples",
-        "fuzz/fuzz_targets",
+        "fuzz/src",
         "fuzz/Cargo.toml",
         "docs",
         "deploy",

@@ -72,16 +72,8 @@ pub(crate) fn table_rows(document: &str, heading: &str) -> Vec<Vec<String>> {
 
 /// All code and manifests of the repository, in one text.
 fn code() -> String {
-    let paths = [
-        "src",
-        "tests",
-        "crates",
-        "benches",
-        "examples",
-        "fuzz/fuzz_targets",
-        "Cargo.toml",
-        "fuzz/Cargo.toml",
-    ];
+    let paths =
+        ["src", "tests", "crates", "benches", "examples", "fuzz/src", "Cargo.toml", "fuzz/Cargo.toml"];
     read_files(&paths, &[".rs", ".toml"]).into_iter().map(|(_, text)| text).collect()
 }
 

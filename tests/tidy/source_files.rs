@@ -69,13 +69,11 @@ pub(crate) fn read_files(folders: &[&str], suffixes: &[&str]) -> Vec<(String, St
 
 /// Reads all Rust files of the repository.
 pub(crate) fn read_source_files() -> Vec<SourceFile> {
-    let mut source_files: Vec<SourceFile> = read_files(
-        &["src", "crates", "bindings", "tests", "benches", "examples", "fuzz/fuzz_targets"],
-        &[".rs"],
-    )
-    .into_iter()
-    .map(|(path, text)| SourceFile::new(path, text))
-    .collect();
+    let mut source_files: Vec<SourceFile> =
+        read_files(&["src", "crates", "bindings", "tests", "benches", "examples", "fuzz/src"], &[".rs"])
+            .into_iter()
+            .map(|(path, text)| SourceFile::new(path, text))
+            .collect();
     assert!(source_files.len() > 50, "only {} files were found: the search is broken", source_files.len());
     let test_modules: BTreeSet<String> = source_files.iter().flat_map(test_modules).collect();
     for source in &mut source_files {

@@ -32,8 +32,10 @@ use bytes::Bytes;
 
 pub(super) use self::message::PING;
 #[cfg(test)]
-pub(super) use self::message::{RELAY, Relayed, RelayedCall};
+pub(super) use self::message::RELAY;
 use self::message::{RelayHandler, call_through, may_relay};
+#[cfg(any(test, feature = "test-support"))]
+pub(super) use self::message::{Relayed, RelayedCall};
 pub(crate) use self::{ready_connections::keep_connections_ready, routes::Routes};
 use crate::{
     codec,

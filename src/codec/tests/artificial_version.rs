@@ -31,15 +31,18 @@ pub(crate) fn set_newest_version(version: u8) {
 }
 
 /// The same, until the guard is dropped.
+#[cfg(any(test, feature = "chaos"))]
 pub(crate) fn enter_program(newest_version: u8) -> ProgramGuard {
     ProgramGuard { outer: NEWEST_VERSION.replace(newest_version) }
 }
 
 /// The guard of [`enter_program`].
+#[cfg(any(test, feature = "chaos"))]
 pub(crate) struct ProgramGuard {
     outer: u8,
 }
 
+#[cfg(any(test, feature = "chaos"))]
 impl Drop for ProgramGuard {
     fn drop(&mut self) {
         set_newest_version(self.outer);

@@ -28,6 +28,9 @@
 
 mod error;
 mod failure;
+#[cfg(feature = "test-support")]
+#[path = "tests/fuzz.rs"]
+pub(crate) mod fuzz;
 mod layout;
 mod probe;
 mod requests;

@@ -46,6 +46,9 @@ mod context;
 mod error;
 mod failure_log;
 mod failures;
+#[cfg(feature = "test-support")]
+#[path = "tests/fuzz.rs"]
+pub(crate) mod fuzz;
 mod group;
 mod group_watch;
 mod inbox;

@@ -40,4 +40,6 @@ mod server;
 mod session;
 
 pub use self::per_host::HostAgent;
+#[cfg(feature = "test-support")]
+pub(crate) use self::per_host::fuzz;
 pub(super) use self::{per_host::connect as connect_per_host, server::serve, session::connect};

@@ -11,8 +11,8 @@ use crate::{
     raft::{
         log::Log,
         messages::{
-            AppendRequest, AppendResponse, SnapshotChunk, SnapshotProgress, TransferRequest,
-            TransferResponse, VoteRequest, VoteResponse,
+            AppendRequest, AppendResponse, Probe, ProbeReply, SnapshotChunk, SnapshotProgress,
+            TransferRequest, TransferResponse, VoteRequest, VoteResponse,
         },
         types::{Entry, LogId, Member, SnapshotMeta, Vote},
     },
@@ -20,7 +20,7 @@ use crate::{
     testing::fuzz::{Choices, check_round_trip},
 };
 
-/// One function for each type that is sent or stored.
+/// One function for each type that is sent or stored. Saved inputs choose one by its position, so append new ones.
 pub(crate) const CHECKS: &[fn(&[u8])] = &[
     check_round_trip::<AppendRequest>,
     check_round_trip::<AppendResponse>,
@@ -35,6 +35,8 @@ pub(crate) const CHECKS: &[fn(&[u8])] = &[
     check_round_trip::<LogId>,
     check_round_trip::<SnapshotMeta>,
     check_round_trip::<Member>,
+    check_round_trip::<Probe>,
+    check_round_trip::<ProbeReply>,
 ];
 
 /// Opens a log with arbitrary records. The log must refuse them, or contain exactly these entries.

@@ -4,10 +4,7 @@ use super::{
     Command, Entry, LeaseTable, TableLimits,
     comparison::{Comparison, IdChoice, Operation},
 };
-use crate::{
-    codec::FORMAT_VERSION,
-    testing::fuzz::{Choices, with_checksum},
-};
+use crate::testing::fuzz::{Choices, with_checksum};
 
 /// Each operation compares the whole state, so only this many of an input run.
 const OPERATIONS_MAX: usize = 400;
@@ -131,11 +128,8 @@ pub(crate) fn snapshot(bytes: &[u8]) {
 /// A snapshot with arbitrary records, but the right lengths and checksum.
 fn snapshot_of_records(choices: &mut Choices<'_>) -> Vec<u8> {
     let mut bytes = b"LHTABLE\n".to_vec();
-    while !choices.is_empty() {
-        let length = usize::from(choices.byte()) | usize::from(choices.byte()) << 8;
-        let record = choices.bytes(length);
-        bytes.extend_from_slice(&(record.len() as u32 + 1).to_le_bytes());
-        bytes.push(FORMAT_VERSION);
+    for record in choices.parts() {
+        bytes.extend_from_slice(&(record.len() as u32).to_le_bytes());
         bytes.extend_from_slice(record);
     }
     with_checksum(&bytes)

@@ -13,11 +13,13 @@ use super::{
     log_files,
     log_format::{self, FILE_HEADER_BYTES, FileHeader},
     log_recovery::{self, LogFileContent, RecoveredLog},
+    record_file,
+    seal::Seal,
     snapshot_files,
 };
 use crate::{
     codec::OLDEST_FORMAT_VERSION,
-    testing::fuzz::{Choices, with_checksum},
+    testing::fuzz::{Choices, check_round_trip, with_checksum},
 };
 
 const PATH: &str = "fuzzed";
@@ -30,6 +32,8 @@ pub(crate) fn record(bytes: &[u8]) {
         1 => head_record(choices.rest()),
         2 => identity_file(choices.rest()),
         3 => acknowledged_number(choices.rest()),
+        4 => check_round_trip::<Seal>(choices.rest()),
+        5 => history_record(choices.rest()),
         _ => log(&mut choices),
     }
 }
@@ -74,8 +78,19 @@ fn acknowledged_number(bytes: &[u8]) {
     let path = Path::new(PATH);
     let _ = log_files::decode_acknowledged(path, bytes);
     if let Ok(number) = log_files::decode_acknowledged(path, &with_checksum(bytes)) {
-        assert_eq!(log_files::encode_acknowledged(number), with_checksum(bytes));
+        // The file is read in every supported version, and written in the oldest.
+        let written = with_checksum(&[&[OLDEST_FORMAT_VERSION], &bytes[1..]].concat());
+        assert_eq!(log_files::encode_acknowledged(number), written);
     }
+}
+
+/// A record of the history is found as it was written, whatever follows it.
+fn history_record(body: &[u8]) {
+    let _ = record_file::split_record(body);
+
+    let record = with_checksum(body);
+    let file = [&(record.len() as u32).to_le_bytes(), &record[..], body].concat();
+    assert_eq!(record_file::split_record(&file), Some((body, body)));
 }
 
 fn random_change(choices: &mut Choices<'_>, head: &HeadRecord) -> Change {

@@ -8,7 +8,7 @@ use std::fmt::Debug;
 
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::codec::{self, FORMAT_VERSION};
+use crate::codec;
 
 /// Turns bytes into choices. After the end of the bytes, every choice is 0.
 #[derive(Debug, Clone)]
@@ -56,16 +56,31 @@ impl<'a> Choices<'a> {
         next
     }
 
+    /// The next bytes, after their number in two bytes.
+    pub(crate) fn part(&mut self) -> &'a [u8] {
+        let count = u16::from_le_bytes([self.byte(), self.byte()]);
+        self.bytes(count.into())
+    }
+
+    /// All remaining bytes, as [parts](Self::part).
+    pub(crate) fn parts(&mut self) -> Vec<&'a [u8]> {
+        let mut parts = Vec::new();
+        while !self.is_empty() {
+            parts.push(self.part());
+        }
+        parts
+    }
+
     /// All remaining bytes.
     pub(crate) fn rest(&mut self) -> &'a [u8] {
         std::mem::take(&mut self.0)
     }
 }
 
-/// Decodes these bytes after the format version. They are refused, or they are a value that is equal after
-/// encoding and decoding it again.
-pub(crate) fn check_round_trip<T: Serialize + DeserializeOwned + PartialEq + Debug>(body: &[u8]) {
-    if let Ok(value) = codec::decode::<T>(&[&[FORMAT_VERSION], body].concat()) {
+/// Decodes these bytes, which begin with their format version. They are refused, or they are a value that is equal
+/// after encoding and decoding it again.
+pub(crate) fn check_round_trip<T: Serialize + DeserializeOwned + PartialEq + Debug>(bytes: &[u8]) {
+    if let Ok(value) = codec::decode::<T>(bytes) {
         let encoded = codec::encode(&value);
         assert_eq!(codec::decode(&encoded), Ok(value), "the decoded value differs");
     }

@@ -13,12 +13,13 @@ use std::{io, path::Path};
 use bytes::Bytes;
 
 use crate::{
-    Agent, agent, codec, raft, state_machine,
+    Agent, agent, codec, lease, migration, raft, state_machine,
     storage::{
         self, DiskJournal, Journal as _, LogSettings, StorageError,
         testing::{open_journal, read_all, write_all},
     },
     transport,
+    types::{ClusterId, Diagnostic, LeaseId, SettingNames},
 };
 pub use crate::{agent::every_cluster::check_planner_on_every_cluster, state_machine::bench::TableBench};
 
@@ -54,18 +55,61 @@ pub const FUZZ_TARGETS: &[(&str, FuzzTarget)] = &[
     ("frames", transport::fuzz::frames),
     ("handshake", transport::fuzz::handshake),
     ("messages", agent::fuzz::messages),
-    ("records", |bytes| by_first_byte(bytes, storage::fuzz::record, raft::fuzz::log)),
-    ("snapshots", |bytes| by_first_byte(bytes, state_machine::fuzz::snapshot, storage::fuzz::snapshot_file)),
+    ("migration", migration::fuzz::directory),
+    ("records", records),
+    ("snapshots", snapshots),
     ("table", state_machine::fuzz::table),
+    ("texts", texts),
 ];
 
-/// Calls one of two targets: `usual` for most values of the first byte.
-fn by_first_byte(bytes: &[u8], usual: FuzzTarget, other: FuzzTarget) {
+fn records(bytes: &[u8]) {
     match bytes.split_first() {
-        Some((..=223, rest)) => usual(rest),
-        Some((_, rest)) => other(rest),
+        Some((..=207, rest)) => storage::fuzz::record(rest),
+        Some((208..=223, rest)) => lease::fuzz::fence_file(rest),
+        Some((_, rest)) => raft::fuzz::log(rest),
         None => {}
     }
+}
+
+fn snapshots(bytes: &[u8]) {
+    match bytes.split_first() {
+        Some((..=223, rest)) => state_machine::fuzz::snapshot(rest),
+        Some((_, rest)) => storage::fuzz::snapshot_file(rest),
+        None => {}
+    }
+}
+
+/// The formats that have a parser of their own, instead of the codec.
+fn texts(bytes: &[u8]) {
+    match bytes.split_first() {
+        Some((0, rest)) => error_line(&String::from_utf8_lossy(rest)),
+        Some((1, rest)) => ids(&String::from_utf8_lossy(rest)),
+        Some((2, rest)) => lease::fuzz::worker_metadata(rest),
+        #[cfg(feature = "object_store-0_14")]
+        Some((3, rest)) => lease::fuzz::fenced_object(rest),
+        #[cfg(feature = "tls")]
+        Some((4, rest)) => transport::fuzz::credentials(rest),
+        #[cfg(all(feature = "tls", any(target_os = "linux", target_vendor = "apple")))]
+        Some((5, rest)) => crate::local::fuzz::host_line(rest),
+        _ => {}
+    }
+}
+
+/// Any line that a peer sends as its error can be parsed, translated and shown.
+fn error_line(line: &str) {
+    let _ = Diagnostic::new(line).to_string();
+    for names in [SettingNames::Flags, SettingNames::Variables, SettingNames::Python] {
+        let _ = names.translate(line);
+    }
+}
+
+/// An id that is accepted stays the same when it is written and read again.
+fn ids(text: &str) {
+    if let Ok(id) = text.parse::<ClusterId>() {
+        assert_eq!(id.to_string().parse().ok(), Some(id));
+    }
+    // A lease id is a secret, so its text has only the first digits.
+    let _ = text.parse::<LeaseId>();
 }
 
 /// Calls the target with this name, if there is one.

@@ -10,6 +10,8 @@ use std::{
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, ReadBuf};
 
+#[cfg(feature = "tls")]
+pub(crate) use super::tls::fuzz::credentials;
 use super::{
     ConnectionClass, LocalIdentity, Role,
     error::NotSentReason,

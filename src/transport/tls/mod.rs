@@ -27,6 +27,9 @@ mod certificate_choice;
 mod chain_expiry;
 mod chain_length;
 mod credentials;
+#[cfg(feature = "test-support")]
+#[path = "../tests/fuzz_credentials.rs"]
+pub(crate) mod fuzz;
 mod handshake_errors;
 mod pem;
 mod pem_source;

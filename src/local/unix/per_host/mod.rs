@@ -8,6 +8,9 @@
 //! | `host_agent.rs` | counts the workers, gives up the vote after the last one, and ends later |
 //! | `worker.rs` | finds or starts the agent, and does so again when it has ended |
 
+#[cfg(feature = "test-support")]
+#[path = "tests/fuzz.rs"]
+pub(crate) mod fuzz;
 mod host_agent;
 mod protocol;
 mod socket;

@@ -2,16 +2,27 @@
 
 export CARGO_TERM_COLOR="${CARGO_TERM_COLOR:-never}" PATH=$PATH:/usr/sbin
 
+# Incremental caches take long to write, and pay only after an edit. So only a target folder that has some gets more.
+compgen -G "${CARGO_TARGET_DIR:-target}/*/incremental/*" >/dev/null || export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
+
 # Without these programs, some tests of the command line are skipped.
 install_test_tools() {
     .ci/need curl ip:iproute2 less openssl python3 rsync {setpriv,unshare}:util-linux
 }
 
 names=()
-declare -A covers commands
+present_lane=main
+declare -A covers commands lanes
+
+# Puts the steps that are defined from now on into this lane.
+lane() {
+    present_lane=$1
+}
+
 # define <name> <what it covers> <command...>
 define() {
     names+=("$1")
+    lanes[$present_lane]+=" $1"
     covers[$1]=$2
     commands[$1]=$(printf '%s\n' "${@:3}")
 }
@@ -32,22 +43,55 @@ check_arguments() {
     done
 }
 
-# Runs each step under a heading, and prints its time.
+# Runs each step under a heading, and prints its time. Only the log of a step that has failed stays in `logs`.
 run_steps() {
-    local name from
-    log=$(mktemp)
-    trap 'rm -f "$log"' EXIT
-
+    local name from skipped
     for name; do
+        [ ! -e "$logs/.stop" ] || return 0
         from=$SECONDS
         printf '\n=== %s: %s\n' "$name" "${covers[$name]}"
-        (eval "${commands[$name]}") </dev/null 2>&1 | tee "$log"
+        (eval "${commands[$name]}") </dev/null 2>&1 | tee "$logs/$name"
 
-        if grep -aF '*** SKIPPED' "$log" | grep -avE "$ALLOWED_SKIPS" >&2; then
-            echo "the step $name has skipped these tests; provide what they need" >&2
+        if skipped=$(grep -aF '*** SKIPPED' "$logs/$name" | grep -avE "$ALLOWED_SKIPS"); then
+            printf '%s\n' "$skipped" "the step $name has skipped these tests; provide what they need" | tee -a "$logs/$name" >&2
             exit 1
         fi
+        rm "$logs/$name"
         printf '=== %s: ok, %d s\n' "$name" "$((SECONDS - from))"
     done
+}
+
+# run_lane <lane> <niceness>
+# After a failure, the other lane ends its present step and starts no further one. So nothing is killed, or left behind.
+run_lane() (
+    trap '[ $? = 0 ] || touch "$logs/.stop"' EXIT
+    # Without root, this fails if the whole run is already nicer.
+    [ "$2" = 0 ] || renice -n "$2" -p "$BASHPID" >/dev/null || true
+    read -ra steps <<<"${lanes[$1]}"
+    run_steps "${steps[@]}"
+)
+
+# run_lanes <lane> <second lane> [niceness of the second lane]
+# Runs two lanes at once, and marks the lines of the second. They are a pipeline, because jobs of `&` would ignore Ctrl-C.
+run_lanes() {
+    { run_lane "$1" 0 >&3 3>&- | run_lane "$2" "${3:-0}" 2>&1 3>&- | sed -u 's/^/  | /'; } 3>&1
+}
+
+# Repeats the end of a failed step, because the other lane may have buried it.
+finish() {
+    local status=$? log
+    for log in "$logs"/*; do
+        [ -e "$log" ] || continue
+        printf '\n=== %s: FAILED; the end of its output:\n' "${log##*/}"
+        tail -n 50 "$log"
+    done
+    rm -rf "$logs"
+    exit "$status"
+}
+
+report_success() {
     printf '\n.ci/%s passed in %d s.\n' "$(basename "$0")" "$SECONDS"
 }
+
+logs=$(mktemp -d)
+trap finish EXIT

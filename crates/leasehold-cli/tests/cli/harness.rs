@@ -33,9 +33,10 @@ pub(crate) const SHORT_TTL: &str = "4s";
 /// For the agents of a new cluster: it needn't wait for the leases of an earlier one, so tests are faster.
 pub(crate) const NO_EARLIER_CLUSTER: [&str; 2] = ["--memory-ttl-max", "1ms"];
 
-/// The program under test.
+/// The program under test. `.ci/run` names the program as it ships in `LEASEHOLD_PROGRAM`, for the tests in `released`.
 pub(crate) fn leasehold<S: AsRef<OsStr>>(args: &[S]) -> Command {
-    let mut command = command(env!("CARGO_BIN_EXE_leasehold"));
+    let program = std::env::var_os("LEASEHOLD_PROGRAM");
+    let mut command = command(program.unwrap_or_else(|| env!("CARGO_BIN_EXE_leasehold").into()));
     command.args(args);
     command
 }

@@ -91,9 +91,10 @@ class Interface:
         if kind == "parenthesized":
             return f"{name}({', '.join(map(self.type, args['inputs']))}){self.returns(args['output'])}"
         given = [arg.get("lifetime") or self.type(arg["type"]) for arg in args["args"]]
-        given += [
-            f"{one['name']} = {self.type(one['binding']['equality']['type'])}" for one in args["constraints"]
-        ]
+        for constraint in args["constraints"]:
+            kind, binding = kind_of(constraint["binding"])
+            text = f" = {self.type(binding['type'])}" if kind == "equality" else f": {self.bounds(binding)}"
+            given.append(constraint["name"] + text)
         return name + angled([*given, *more])
 
     def returns(self, output: Json | None) -> str:

@@ -44,7 +44,7 @@ const AGENT: &str = "name=a listen=127.0.0.1:1 founder=127.0.0.1:1,127.0.0.1:2 m
                      danger-fixed-membership quota=leases=5 advertise=127.0.0.1:1 data-dir=data allow-member=a,b \
                      allow-client=c allow-reader=d permissions=permissions.toml ttl=10s memory-ttl-max=10s \
                      profile=default http=127.0.0.1:3 http-token-file=token log-format=text \
-                     discover=agents:1 expect=3 leave-on-stop ttl-max=10s cluster-name=shop voters-min=3";
+                     discover=agents:1 expect=3 leave-on-stop ttl-max=10s cluster-name=shop voters-min=3 zone=a";
 
 /// Commands without a configuration file, and further values of flags.
 const OTHERS: &[(&str, &str)] = &[
@@ -94,7 +94,7 @@ const VARIABLES: &str = "ADVERTISE AGENT_NAME ALLOW_CLIENT ALLOW_MEMBER ALLOW_RE
                          DANGER_PLAINTEXT DATA_DIR DEAD_AFTER DISCOVER EXPECT FORGET_AFTER FOUNDER HTTP HTTP_TOKEN_FILE \
                          JOIN LEARNER_ONLY LEAVE_ON_STOP LISTEN LOCAL LOCAL_DIR LOG_FORMAT MEMORY_TTL_MAX \
                          MISSING_FOUNDER PERMISSIONS PROFILE QUOTA SECRET SECRET_FILE TICKET TICKET_FILE TLS_CA TLS_CERT \
-                         TLS_KEY TTL TTL_MAX VOTERS_MAX CLUSTER_NAME";
+                         TLS_KEY TTL TTL_MAX VOTERS_MAX CLUSTER_NAME VOTERS_MIN ZONE";
 
 fn commands_with_a_file() -> impl Iterator<Item = (&'static str, String)> {
     let clients = CLIENTS.iter().map(|(command, flags)| {

@@ -1,4 +1,4 @@
-//! What releases 0.1.0 to 0.1.6 accept, print and store. Every later release must pass these tests, so none of their
+//! What releases 0.1.0 to 0.1.7 accept, print and store. Every later release must pass these tests, so none of their
 //! lists may lose or change an entry.
 
 pub(crate) mod data_directory;
@@ -17,7 +17,8 @@ const WAITER: &str = "position# agent node mode permits- ttl_ms# name queued_at#
 const MEMBER: &str =
     "agent node address role may_vote? last_contact_ms- log_index# behind# stalled_ms- problem-";
 const STATUS: &str = "address agent node cluster version format_version# role term# leader has_quorum? applied# \
-                      behind# leases# waiters# memory_used# memory_budget# durable? stopped- ttl_ms#";
+                      behind# leases# waiters# memory_used# memory_budget# durable? stopped- ttl_ms# \
+                      survives_zone_loss- warnings[]";
 const PAST_EVENT: &str = "event time name agent index- seen_by- set-";
 const SET: &str = "size# subtree- any?";
 

@@ -9,7 +9,12 @@ use std::{
 use futures_util::future::join_all;
 
 use super::ip_version;
-use crate::{rpc::StatusReport, runtime, transport::Transport, types::limits::MEMBERS_MAX};
+use crate::{
+    rpc::StatusReport,
+    runtime,
+    transport::{Transport, dual_stack},
+    types::limits::MEMBERS_MAX,
+};
 
 /// The shortest time between two lookups of a connected client.
 pub(super) const LOOKUP_PAUSE: Duration = Duration::from_millis(250);
@@ -28,6 +33,11 @@ impl Lookup {
         runtime::lock(&self.last).values().any(|hosts| hosts.len() > 1)
     }
 
+    fn uses_ipv6(&self, address: &str) -> bool {
+        let last = runtime::lock(&self.last);
+        last.get(address).and_then(|hosts| hosts.first()).is_some_and(|host| dual_stack::is_ipv6(host))
+    }
+
     /// The addresses, with each name that has several hosts replaced by them. So the client can pass over an agent that accepts
     /// connections and is of no use. Other names stay, and are resolved for each connection. Cancel-safe.
     pub(super) async fn expand(
@@ -40,7 +50,7 @@ impl Lookup {
             let answer = runtime::timeout(lookup_time, transport.resolve(address)).await;
             // A slow lookup goes on, and the transport keeps its answer.
             let hosts = answer.ok().and_then(Result::ok).or_else(|| transport.last_hosts(address))?;
-            Some(ip_version::choose(transport, hosts, answer_time).await)
+            Some(ip_version::choose(transport, hosts, self.uses_ipv6(address), answer_time).await)
         }))
         .await;
         let (mut last, mut expanded) = (runtime::lock(&self.last), Vec::new());

@@ -29,12 +29,23 @@ enum Reach {
 }
 
 /// Those hosts of one name that the client uses. Each asked host has the time `within`. Cancel-safe.
-pub(super) async fn choose(transport: &dyn Transport, hosts: Vec<String>, within: Duration) -> Vec<String> {
+pub(super) async fn choose(
+    transport: &dyn Transport,
+    hosts: Vec<String>,
+    uses_ipv6: bool,
+    within: Duration,
+) -> Vec<String> {
     let (ipv4, ipv6) = dual_stack::split(hosts);
 
     // The name of a single machine stays a name, and each connection tries both of its addresses.
     let is_one_machine = ipv4.len() == 1 && ipv6.len() == 1;
-    if ipv6.is_empty() || is_one_machine || !Box::pin(is_ipv6_better(transport, &ipv4, &ipv6, within)).await {
+    if ipv6.is_empty() || is_one_machine {
+        return ipv4;
+    }
+
+    // In an outage, neither version answers. That is no reason to leave the one that has worked.
+    let is_better = Box::pin(is_ipv6_better(transport, &ipv4, &ipv6, within)).await;
+    if !is_better.unwrap_or(uses_ipv6) {
         return ipv4;
     }
 
@@ -42,21 +53,23 @@ pub(super) async fn choose(transport: &dyn Transport, hosts: Vec<String>, within
     if ipv6.len() == 1 { [ipv6, ipv4].concat() } else { ipv6 }
 }
 
+/// `None` if neither version leads to an agent.
 async fn is_ipv6_better(
     transport: &dyn Transport,
     ipv4: &[String],
     ipv6: &[String],
     within: Duration,
-) -> bool {
+) -> Option<bool> {
     let mut over_ipv4 = pin!(reach(transport, ipv4, within));
     let mut over_ipv6 = pin!(async {
         runtime::sleep(HEAD_START).await;
         reach(transport, ipv6, within).await
     });
-    match runtime::select2(over_ipv4.as_mut(), over_ipv6.as_mut()).await {
-        Either::First(first) => reach_after(transport, first, over_ipv6).await > first,
-        Either::Second(first) => first > reach_after(transport, first, over_ipv4).await,
-    }
+    let (ipv4_reach, ipv6_reach) = match runtime::select2(over_ipv4.as_mut(), over_ipv6.as_mut()).await {
+        Either::First(first) => (first, reach_after(transport, first, over_ipv6).await),
+        Either::Second(first) => (reach_after(transport, first, over_ipv4).await, first),
+    };
+    if ipv4_reach.max(ipv6_reach) == Reach::Nothing { None } else { Some(ipv6_reach > ipv4_reach) }
 }
 
 /// Waits for the slower version, as far as the result of the `first` one leaves a reason to.

@@ -270,15 +270,18 @@ impl Resolver {
                 continue;
             }
             let answers = lock(&self.answers);
-            hosts.retain(|host| answers.has_had(host) || listing.hosts.contains(host));
+            let secondary_answers = lock(&self.secondary_answers);
+            let answers_with =
+                |host: &str| if answers.has_had(host) { &*answers } else { &*secondary_answers };
+            hosts.retain(|host| answers_with(host).has_had(host) || listing.hosts.contains(host));
             // No answer has the address that a listing has in the place of a loopback address.
             let is_replacement = |host: &String| {
                 listing.hosts.contains(host) && !answers.listed().any(|listed| listed == host)
             };
             let is_unlisted = |host: &String| match certainty {
                 _ if is_replacement(host) => false,
-                Certainty::LastAnswer => answers.is_missing(host),
-                Certainty::ManyAnswers => answers.is_gone(host),
+                Certainty::LastAnswer => answers_with(host).is_missing(host),
+                Certainty::ManyAnswers => answers_with(host).is_gone(host),
             };
             if !hosts.is_empty() && hosts.iter().all(is_unlisted) {
                 unlisted.insert(address);

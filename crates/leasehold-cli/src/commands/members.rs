@@ -150,8 +150,11 @@ async fn ask_for_zones(client: &Client, members: &[MemberReport]) -> Option<Clus
 
     let mut answers = FuturesUnordered::from_iter(addresses.iter().map(|at| client.cluster_health_at(at)));
     while let Some(answer) = answers.next().await {
-        if answer.as_ref().is_ok_and(|health| !health.zones.is_empty()) {
-            return answer.ok();
+        // A stale address can lead to another cluster.
+        if let Ok(health) = answer
+            && members.iter().any(|member| health.zones.contains_key(&member.node))
+        {
+            return Some(health);
         }
     }
     None

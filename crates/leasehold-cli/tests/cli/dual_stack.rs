@@ -1,13 +1,18 @@
 //! A name with IPv4 and IPv6 addresses. Each process has its own mount namespace, whose `/etc/hosts` these tests change.
 
-use std::{fs, net::TcpListener, process::Command, time::Duration};
+use std::{
+    fs,
+    net::{TcpListener, TcpStream},
+    process::Command,
+    time::Duration,
+};
 
 use tempfile::TempDir;
 
 use crate::{
     harness::{Output, Process, free_addresses, json_lines, pause, report_skipped, wait_for},
     moved_names::{unshare_args, with_hosts},
-    replicas::{Replicas, ready},
+    replicas::{Replicas, new_secret, ready},
 };
 
 /// The name `app`, and a port that is free at all of its addresses.
@@ -67,6 +72,25 @@ fn agent_with_ipv4_forms_no_cluster_beside_one_with_only_ipv6() {
     fs::remove_file(site.dir.path().join("hosts")).unwrap();
     site.publish(&["::1", &site.ipv4[0]]);
     assert_eq!(ready(&mut site.agent("new", &site.ipv4[0]), "cluster"), cluster);
+}
+
+#[test]
+fn ipv6_address_that_refuses_blocks_a_bootstrap() {
+    let Some(site) = Site::new() else { return };
+    site.publish(&["::1"]);
+    let listen = format!("[::1]:{}", site.port);
+    let mut other_secret = site.command(&["agent", "--name", "old", "--listen", &listen]);
+    let _old = Process::spawn(other_secret.env("LEASEHOLD_SECRET", new_secret()));
+    wait_for("the old agent", || TcpStream::connect(&listen).ok());
+
+    fs::remove_file(site.dir.path().join("hosts")).unwrap();
+    site.publish(&["::1", &site.ipv4[0]]);
+    let new = site.agent("new", &site.ipv4[0]);
+    wait_for("the reason to wait", || {
+        let names_the_address =
+            |line: &str| line.contains("waiting for the agents") && line.contains(&listen);
+        new.stderr().lines().any(names_the_address).then_some(())
+    });
 }
 
 #[test]

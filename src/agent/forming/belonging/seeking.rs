@@ -226,6 +226,13 @@ fn readiness(newcomer: &Newcomer<'_>) -> Readiness {
     if round.is_unlisted() {
         return Readiness::NotReady;
     }
+
+    // The coordinator asks the hosts that others list, but it may not reach their secondary hosts.
+    let mut secondary = round.agents.iter().filter(|(host, _)| round.listing.secondary.contains(*host));
+    if secondary.any(|(_, agent)| agent.cluster.is_some()) {
+        return Readiness::NotReady;
+    }
+
     if round.listing.is_complete() {
         return Readiness::Listed { hosts: round.listing.hosts.iter().cloned().collect() };
     }

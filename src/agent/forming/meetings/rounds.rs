@@ -237,11 +237,22 @@ impl Meetings {
     async fn ask_secondary_hosts(&self, own: &Introduction, round: &mut Round) {
         let hosts = self.live.belonging.lock().secondary_hosts(View { own, round });
         let within = self.measured_answer_time().max(SECONDARY_ANSWER_TIME);
-        let meetings = hosts.into_iter().map(|host| async move {
-            let agent = self.meet_as(&host, self.bootstrapper.cluster(), within).await.ok()?;
-            Some((host, agent))
-        });
-        let answers = join_all(meetings).await.into_iter().flatten().collect();
+        let meetings = hosts.iter().map(|host| self.meet_as(host, self.bootstrapper.cluster(), within));
+        let results = join_all(meetings).await;
+
+        let mut answers = Vec::new();
+        for (host, result) in hosts.into_iter().zip(results) {
+            match result {
+                Ok(agent) => answers.push((host, agent)),
+                Err(failure) if failure.is_silent => {}
+
+                // An agent that refuses may have a cluster, so it blocks a bootstrap as at a listed host.
+                Err(failure) => {
+                    round.refusing.insert(host.clone());
+                    round.silent.insert(host, failure.reason);
+                }
+            }
+        }
         self.live.belonging.lock().handle_secondary_answers(own, round, answers);
     }
 

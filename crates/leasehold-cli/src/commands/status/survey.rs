@@ -212,9 +212,9 @@ async fn ask_for_health(
     let best = sources.iter().rev().take(HEALTH_SOURCES_MAX);
     let answers =
         best.map(|(.., address)| timeout_on_links(client, within, client.cluster_health_at(address)));
-    let mut answers = join_all(answers).await.into_iter().map(|answer| answer?.ok());
-    let mut health = answers.next()??;
-    for other in answers.flatten() {
+    let mut answers = join_all(answers).await.into_iter().filter_map(|answer| answer?.ok());
+    let mut health = answers.next()?;
+    for other in answers {
         health.second_cluster = health.second_cluster.or(other.second_cluster);
         health.rival_generation = health.rival_generation.or(other.rival_generation);
     }

@@ -58,7 +58,10 @@ mod skipped_tick;
 mod supervisor;
 mod terminal;
 mod time_limit;
-#[cfg_attr(not(target_os = "linux"), path = "no_watchdog.rs")]
+#[cfg(target_os = "linux")]
+pub(crate) mod watchdog;
+#[cfg(not(target_os = "linux"))]
+#[path = "no_watchdog.rs"]
 pub(crate) mod watchdog;
 
 use std::{

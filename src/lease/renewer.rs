@@ -9,6 +9,7 @@ mod hung_host;
 mod losses;
 mod message_times;
 mod stop;
+mod waiters;
 
 use std::{
     collections::BTreeSet,
@@ -19,9 +20,11 @@ use std::{
 use tokio::sync::Notify;
 
 pub(crate) use self::stop::release_at_stop;
+pub(super) use self::waiters::WaiterHandle;
 use self::{
     losses::Losses,
     message_times::{HEDGE_FLOOR_MAX, MessageTimes},
+    waiters::WaiterEntry,
 };
 use super::{
     release_rule::{self, Release, ReleaseMode, ReleasePolicy, Standing, Trigger},
@@ -40,13 +43,6 @@ use crate::{
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 /// After a failure, a waiter is renewed again after this fraction of its ttl.
 const RETRIES_PER_TTL: u32 = 12;
-/// A waiter leaves the queue if its future was not polled for this long. Otherwise a future that is never polled
-/// again would be granted the lease at its turn, and hold it for ever. This is longer than any single request of
-/// `acquisition.rs`.
-const UNPOLLED_MAX: Duration = Duration::from_secs(15);
-/// A waiter is always renewed this many times after its last poll, because no future is polled while the machine is
-/// suspended.
-const UNPOLLED_RENEWALS: u32 = 1;
 
 /// See the module's documentation.
 pub(crate) struct Renewer {
@@ -137,26 +133,6 @@ impl RenewalPolicy {
 pub(super) enum Origin {
     Request,
     FailedTransfer,
-}
-
-/// A waiter in the queue of a name. It protects nothing, so it has no deadline here. It is renewed until the leader
-/// rejects that.
-struct WaiterEntry {
-    ttl: Duration,
-    next_renewal: Moment,
-    lost: watch::Sender<bool>,
-    /// When its future was polled last.
-    last_poll: Moment,
-    /// The number of renewals since then.
-    renewals: u32,
-}
-
-impl WaiterEntry {
-    /// Counts a renewal. Returns false if the waiter must leave the queue instead, because its future is not polled.
-    fn count_renewal(&mut self, now: Moment) -> bool {
-        self.renewals += 1;
-        self.renewals <= UNPOLLED_RENEWALS || now.since(self.last_poll) <= UNPOLLED_MAX
-    }
 }
 
 impl RenewalEntry {
@@ -303,45 +279,6 @@ impl RenewerState {
     }
 }
 
-/// A waiter in the queue of a name. It is renewed until this value is dropped.
-pub(super) struct WaiterHandle {
-    renewer: Arc<Renewer>,
-    id: LeaseId,
-    lost: watch::Receiver<bool>,
-}
-
-impl WaiterHandle {
-    /// Ends the renewals, because the lease was granted. Returns false if the waiter was lost before: then the lease
-    /// may have been released already.
-    pub(super) fn finish(self) -> bool {
-        self.renewer.remove(&self.id) && !*self.lost.borrow()
-    }
-
-    /// Resolves when the waiter has lost its place in the queue. Cancel-safe.
-    pub(super) async fn lost(&mut self) {
-        if self.lost.wait_for(|lost| *lost).await.is_err() {
-            // The entry was removed without a loss. Only `drop` does that.
-            std::future::pending::<()>().await;
-        }
-    }
-
-    /// Notes that the waiting future is polled. Call it at least every [`UNPOLLED_MAX`].
-    pub(super) fn note_poll(&self) {
-        let now = self.renewer.clock.now();
-        if let Some(RenewalEntry { subject: Subject::Waiter(waiter), .. }) =
-            self.renewer.lock().entries.get_mut(&self.id)
-        {
-            (waiter.last_poll, waiter.renewals) = (now, 0);
-        }
-    }
-}
-
-impl Drop for WaiterHandle {
-    fn drop(&mut self) {
-        self.renewer.remove(&self.id);
-    }
-}
-
 impl Renewer {
     pub(crate) fn new(clock: Arc<dyn Clock>, host: Host) -> Arc<Self> {
         #[cfg(feature = "metrics")]
@@ -387,19 +324,6 @@ impl Renewer {
 
     pub(super) fn remove_request(&self, id: &LeaseId) {
         self.lock().requested.remove(id);
-    }
-
-    /// Adds a waiter, which is renewed until the returned handle is dropped. Its request was sent at `sent`.
-    pub(super) fn add_waiter(self: &Arc<Self>, id: LeaseId, ttl: Duration, sent: Moment) -> WaiterHandle {
-        let (lost, receiver) = watch::channel(false);
-        let next_renewal = sent + ttl / RENEWALS_PER_TTL;
-        let waiter = WaiterEntry { ttl, next_renewal, lost, last_poll: self.clock.now(), renewals: 0 };
-        // If the agent or client stops, its requests fail. So the waiting future fails too.
-        let state = self.lock();
-        if !state.is_stopped {
-            self.insert(state, id, Subject::Waiter(Box::new(waiter)));
-        }
-        WaiterHandle { renewer: self.clone(), id, lost: receiver }
     }
 
     fn insert(&self, mut state: MutexGuard<'_, RenewerState>, id: LeaseId, subject: Subject) {

@@ -22,8 +22,8 @@ use crate::{
 pub(crate) const MEMBERS_HELP: &str = "\
 LAST CONTACT is the age of the last message that the member has acknowledged to
 the leader, and BEHIND the number of log entries that it lacks. ZONE is its
---zone, or else the host of its address. Lines with `!` say what is wrong with a
-member, and what to do.
+--zone, or else the host of its address; without any --zone, that column is left
+out. Lines with `!` say what is wrong with a member, and what to do.
 
 A \"learner only\" never votes: it has --learner-only, or it is the agent of
 per_host() on a host without worker processes. A voter that \"wants no vote\" has
@@ -115,10 +115,19 @@ pub(crate) async fn members(args: QueryArgs) -> Result<(), CliError> {
         return output::print_json_lines(members.map(crate::aliases::with_old_keys));
     }
     let zones = health.map(|health| health.zones).unwrap_or_default();
-    let mut table = Table::new(&["AGENT", "ADDRESS", "ROLE", "LAST CONTACT", "BEHIND", "NODE", "ZONE"]);
+
+    // A zone without a label is the host in the address. A column with only those would make each line wrap.
+    let has_labels = members.iter().any(|member| {
+        let host = member.address.rsplit_once(':').map_or(member.address.as_str(), |(host, _)| host);
+        zones.get(&member.node).is_some_and(|zone| zone != host)
+    });
+    let header = ["AGENT", "ADDRESS", "ROLE", "LAST CONTACT", "BEHIND", "NODE", "ZONE"];
+    let columns = if has_labels { header.len() } else { header.len() - 1 };
+
+    let mut table = Table::new(&header[..columns]);
     for member in &members {
         let last_contact = member.last_contact;
-        table.add_row([
+        let cells = [
             member.agent.clone(),
             member.address.clone(),
             match member.role {
@@ -135,7 +144,8 @@ pub(crate) async fn members(args: QueryArgs) -> Result<(), CliError> {
             last_contact.map_or("?".to_owned(), |_| member.behind.to_string()),
             member.node.to_string(),
             zones.get(&member.node).map_or("?", String::as_str).to_owned(),
-        ]);
+        ];
+        table.add_row(cells.into_iter().take(columns));
     }
     table.print()?;
     let mut problems = members.iter().filter_map(|member| describe_problem(member, &members));

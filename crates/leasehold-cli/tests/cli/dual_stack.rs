@@ -85,7 +85,11 @@ fn ipv6_address_that_refuses_blocks_a_bootstrap() {
 
     fs::remove_file(site.dir.path().join("hosts")).unwrap();
     site.publish(&["::1", &site.ipv4[0]]);
-    let new = site.agent("new", &site.ipv4[0]);
+
+    // On a busy machine, a refusal can come so late that it counts as silence. This agent can't form a cluster then, and asks again.
+    let own = format!("{}:{}", site.ipv4[0], site.port);
+    let new =
+        Process::spawn(&mut site.command(&["agent", "--expect", "2", "--name", "new", "--listen", &own]));
     wait_for("the reason to wait", || {
         let names_the_address =
             |line: &str| line.contains("waiting for the agents") && line.contains(&listen);

@@ -65,9 +65,10 @@ async fn start_restart_and_stop(fleet: &Fleet, forming: Forming) {
     }
     fleet.stopped().await;
 
-    // Agents that still run then lose their leases.
+    // Agents that still run then lose their leases, or can't release them at their own stop.
     if !log.take("this stop takes the majority away").is_empty() {
         log.take("no renewal was answered");
+        log.take("no majority has confirmed their release");
     }
     log.assert_warnings(&[]);
 }

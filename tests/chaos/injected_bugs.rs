@@ -74,6 +74,9 @@ fn run_with(seed: u64, bug: InjectedBug, is_injected: bool, faults: FaultPlan) -
     if bug == InjectedBug::RenewalAfterExpiry {
         return confirm_a_grant_late(seed, is_injected.then_some(bug)).map(drop);
     }
+    if bug == InjectedBug::GrantRestartsDeadline {
+        return takeover::kill_holder_and_standby(seed, is_injected.then_some(bug)).map(drop);
+    }
     if bug == InjectedBug::GrantShortensDeadline {
         return takeover::cut_off_after_a_short_wait(seed, is_injected.then_some(bug)).map(drop);
     }

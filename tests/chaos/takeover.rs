@@ -4,7 +4,7 @@ use std::{cell::RefCell, rc::Rc, sync::Arc, time::Duration};
 
 use leasehold::{
     ChangeKind, ClusterHandle, EndReason, LeaseRequest, Mode,
-    chaos::{Failure, FaultPlan, InjectedBug, NemesisOp, Report, Sim},
+    chaos::{Failure, FaultPlan, InjectedBug, NemesisOp, Report, Sim, workload},
 };
 
 use crate::{
@@ -59,6 +59,40 @@ fn dead_waiters_of_any_kind_block_a_name_only_for_their_own_ttl() {
         let took = run.unwrap().value;
         assert!((expected..expected + DELAY_MAX).contains(&took), "case {number}: {took:?}");
     }
+}
+
+/// Each agent holds a name, and waits for it with a longer ttl. The library's workload then kills some of them. A swarm rarely has a
+/// dead waiter that outlasts its holder.
+pub(crate) fn kill_holder_and_standby(
+    seed: u64,
+    bug: Option<InjectedBug>,
+) -> Result<Report<()>, Box<Failure>> {
+    let mut cluster = Sim::builder().seed(seed).agents(3).fault_time(2 * S);
+    if let Some(bug) = bug {
+        cluster = cluster.inject_bug(bug);
+    }
+
+    let workload = async |sim: Sim| {
+        for agent in 0..3 {
+            let handle = sim.ready(agent).await;
+            drop(sim.spawn_on(agent, async move {
+                let name = format!("standby-{agent}");
+                let _lease = handle.lease(&name).ttl(3 * S).acquire().await;
+                drop(handle.lease(&name).ttl(5 * S).acquire().await);
+            }));
+        }
+        workload::leases(sim.clone()).await;
+        sim.sleep(2 * TTL).await;
+    };
+    cluster.workload(workload).run()
+}
+
+#[test]
+fn checker_finds_a_dead_waiter_that_gets_a_new_ttl() {
+    kill_holder_and_standby(0, None).unwrap();
+
+    let failure = kill_holder_and_standby(0, Some(InjectedBug::GrantRestartsDeadline)).unwrap_err();
+    assert!(failure.violations.iter().any(|violation| violation.rule == "L6"), "{failure}");
 }
 
 /// A waiter gets the lease so soon that it counts from its request, without a renewal. Then it is cut off.

@@ -34,7 +34,7 @@ def workspace_with(commit: str) -> Path:
     (folder / "benches").unlink(missing_ok=True)
     (folder / "benches").symlink_to(ROOT / "benches")
     tables = re.split(r"(?m)^(?=\[)", (ROOT / "Cargo.toml").read_text())
-    shared = "".join(table for table in tables if re.match(r"\[(workspace\.|profile\.(release|bench))", table))
+    shared = "".join(table for table in tables if re.match(r"\[(workspace\.|profile\.bench)", table))
     shared = re.sub(r"(?m)^leasehold = .*", 'leasehold = { path = "library" }', shared)
     head = '[workspace]\nmembers = ["benches"]\nexclude = ["library"]\nresolver = "3"\n\n'
     (folder / "Cargo.toml").write_text(head + shared)

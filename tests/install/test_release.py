@@ -6,6 +6,7 @@ import tarfile
 import zipfile
 from pathlib import Path
 
+import tomllib
 from user import README, ROOT, TARGET, User, block
 
 DIST = TARGET / "dist"
@@ -110,6 +111,8 @@ def test_crates_work_outside_of_the_checkout(tmp_path: Path) -> None:
     for folder, crate in [("library", "leasehold-[0-9]*.crate"), ("cli", "leasehold-cli-*.crate")]:
         user.run(f"mkdir {folder}; tar -xf '{released(crate)}' --strip-components 1 -C {folder}")
     user.variables["SOURCE"] = str(tmp_path / "library")
+    published, workspace = (tomllib.loads((folder / "Cargo.toml").read_text()) for folder in [tmp_path / "cli", ROOT])
+    assert published["profile"] == {"release": workspace["profile"]["release"]}
     # The crate of the program asks the registry for the library.
     user.run("""cargo install --path cli --config "patch.crates-io.leasehold.path='$SOURCE'" """)
     user.run_rust_example(block(README, "text", "cargo add").splitlines()[0])

@@ -146,7 +146,7 @@ impl AccessRules {
         self.token.is_some() || permissions.has_tokens()
     }
 
-    fn check(
+    pub(super) fn check(
         &self,
         method: &Method,
         host: &str,
@@ -216,7 +216,7 @@ impl AccessRules {
 }
 
 /// The host and port that the request was sent to. Empty if it names none.
-fn host_of<'a>(headers: &'a HeaderMap, uri: &'a Uri) -> &'a str {
+pub(super) fn host_of<'a>(headers: &'a HeaderMap, uri: &'a Uri) -> &'a str {
     match headers.get(HOST) {
         Some(host) => host.to_str().unwrap_or_default(),
         None => uri.authority().map_or("", Authority::as_str),

@@ -83,7 +83,7 @@ const LEASE_ID_DIGITS_MIN: usize = 6;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct AcquireBody {
+pub(super) struct AcquireBody {
     /// The lease covers this name, the `names` and the `subtrees`.
     name: Option<String>,
     names: Option<Vec<String>>,
@@ -120,7 +120,7 @@ struct AcquireBody {
 
 impl AcquireBody {
     /// The first name of the request, and its set, unless it is for one plain name.
-    fn requested_names(&self) -> Result<(Name, Option<NameSet>), Problem> {
+    pub(super) fn requested_names(&self) -> Result<(Name, Option<NameSet>), Problem> {
         let set = match (&self.name, &self.names, &self.subtrees, &self.any_of) {
             (None, None, None, None) => {
                 return Err(Problem::invalid("the body needs `name`, `names`, `subtrees` or `any_of`"));
@@ -144,7 +144,7 @@ impl AcquireBody {
         Ok((set.first().clone(), set.unless_plain()))
     }
 
-    fn mode(&self) -> Result<Mode, Problem> {
+    pub(super) fn mode(&self) -> Result<Mode, Problem> {
         match (&self.mode, self.permits) {
             (ModeName::Exclusive, None) => Ok(Mode::Exclusive),
             (ModeName::Shared, None) => Ok(Mode::Shared),
@@ -169,7 +169,7 @@ enum ModeName {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct RenewBody {
+pub(super) struct RenewBody {
     lease_id: String,
     /// A caller may send its name with every request. The lease id alone identifies the lease.
     #[serde(default, rename = "agent")]
@@ -178,7 +178,7 @@ struct RenewBody {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct ReleaseBody {
+pub(super) struct ReleaseBody {
     lease_id: String,
     /// The result of a job that runs once per period.
     #[serde(default, deserialize_with = "default_if_null")]
@@ -445,7 +445,7 @@ fn describe_rejection(rejection: &RenewRejection) -> String {
 
 /// Reads a lease id: 32 hexadecimal digits, or a UUID. If two processes had the same id, both could hold the lease. So an id
 /// that is obviously not random is refused.
-fn parse_lease_id(text: &str) -> Result<LeaseId, Problem> {
+pub(super) fn parse_lease_id(text: &str) -> Result<LeaseId, Problem> {
     let digits = text.replace('-', "").to_lowercase();
     if digits.bytes().collect::<BTreeSet<u8>>().len() < LEASE_ID_DIGITS_MIN {
         return Err(Problem::invalid("`lease_id` must be random: a new UUID, or 32 hexadecimal digits"));

@@ -70,6 +70,9 @@
 
 mod access;
 mod connections;
+#[cfg(feature = "test-support")]
+#[path = "tests/fuzz.rs"]
+pub(crate) mod fuzz;
 mod health;
 pub mod json;
 mod leases;

@@ -267,7 +267,7 @@ pub(super) fn name_or_prefix(name: Option<&str>, prefix: &str) -> Result<Filter,
 }
 
 /// A position in a list: `TOKEN:NAME` for a lease, and `QUEUED_AT:NAME` for a waiter.
-fn parse_position(text: &str) -> Option<(Name, u64)> {
+pub(super) fn parse_position(text: &str) -> Option<(Name, u64)> {
     let (number, name) = text.split_once(':')?;
     Some((Name::new(name).ok()?, whole_number::parse(number)?))
 }

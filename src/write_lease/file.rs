@@ -110,14 +110,14 @@ impl Paths {
 
     fn last_token(&self) -> io::Result<Option<Token>> {
         let path = self.dir().join(&self.token_name);
-        let text = match small_file::read(&path, TOKEN_FILE_BYTES_MAX) {
-            Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
+        let bytes = match small_file::read(&path, TOKEN_FILE_BYTES_MAX) {
+            Ok(bytes) => bytes,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(error),
         };
-        match text.trim_end().parse() {
-            Ok(token) => Ok(Some(Token::new(token))),
-            Err(_) => {
+        match parse_token_file(&bytes) {
+            Some(token) => Ok(Some(token)),
+            None => {
                 let detail = format!("{path:?} contains no fencing token; restore it, or delete it");
                 Err(io::Error::new(io::ErrorKind::InvalidData, detail))
             }
@@ -142,6 +142,10 @@ impl Paths {
             _ => error.into(),
         }
     }
+}
+
+pub(super) fn parse_token_file(bytes: &[u8]) -> Option<Token> {
+    String::from_utf8_lossy(bytes).trim_end().parse().ok().map(Token::new)
 }
 
 #[async_trait]

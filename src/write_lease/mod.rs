@@ -17,6 +17,9 @@ mod dynamodb;
 #[cfg(feature = "etcd")]
 mod etcd;
 mod file;
+#[cfg(feature = "test-support")]
+#[path = "tests/fuzz.rs"]
+pub(crate) mod fuzz;
 #[cfg(any(feature = "etcd", feature = "postgres", feature = "redis"))]
 mod host_choice;
 #[cfg(any(

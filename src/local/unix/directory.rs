@@ -61,6 +61,25 @@ pub(super) struct Endpoint {
     pub(super) network: Option<u64>,
 }
 
+impl Endpoint {
+    pub(super) fn encode(&self) -> String {
+        let Self { port, cluster, secret, network } = self;
+        let network = network.map_or_else(String::new, |network| format!(" {network}"));
+        format!("{port} {cluster} {}{network}\n", secret.reveal())
+    }
+
+    pub(super) fn decode(text: &str) -> Option<Self> {
+        let mut words = text.split_whitespace();
+        let (port, cluster, secret) = (words.next()?, words.next()?, words.next()?);
+        Some(Self {
+            port: port.parse().ok()?,
+            cluster: cluster.parse().ok()?,
+            secret: secret.parse().ok()?,
+            network: words.next().and_then(|network| network.parse().ok()),
+        })
+    }
+}
+
 /// The home directory, if it exists and belongs to the user. One that can't be read now is an error: in another place, the user would
 /// have a second cluster.
 fn home_of(uid: Uid) -> io::Result<Option<PathBuf>> {
@@ -201,22 +220,12 @@ impl Directory {
 
     /// `None` if no server has written it yet, or a power failure has damaged it.
     pub(super) fn endpoint(&self) -> Option<Endpoint> {
-        let text = self.read(ENDPOINT)?;
-        let mut words = text.split_whitespace();
-        let (port, cluster, secret) = (words.next()?, words.next()?, words.next()?);
-        Some(Endpoint {
-            port: port.parse().ok()?,
-            cluster: cluster.parse().ok()?,
-            secret: secret.parse().ok()?,
-            network: words.next().and_then(|network| network.parse().ok()),
-        })
+        Endpoint::decode(&self.read(ENDPOINT)?)
     }
 
     /// Only for the process that has locked `server.lock`.
-    pub(super) fn publish(&self, Endpoint { port, cluster, secret, network }: &Endpoint) -> io::Result<()> {
-        let network = network.map_or_else(String::new, |network| format!(" {network}"));
-        self.create("endpoint.new")?
-            .write_all(format!("{port} {cluster} {}{network}\n", secret.reveal()).as_bytes())?;
+    pub(super) fn publish(&self, endpoint: &Endpoint) -> io::Result<()> {
+        self.create("endpoint.new")?.write_all(endpoint.encode().as_bytes())?;
         fs::rename(self.path.join("endpoint.new"), self.path.join(ENDPOINT))
     }
 

@@ -26,6 +26,12 @@ fn offset(token: Token) -> usize {
     (token.get() % SLOTS) as usize * SLOT_BYTES
 }
 
+/// The time in the slot of this token, or 0 if the file is too short for that slot.
+pub(super) fn stored_time(file: &[u8], token: Token) -> u64 {
+    let slot = file.get(offset(token)..).and_then(<[u8]>::first_chunk::<SLOT_BYTES>);
+    slot.map_or(0, |slot| u64::from_le_bytes(*slot))
+}
+
 impl Heartbeats {
     /// Stores the present time for the guard with this token.
     pub(super) fn record(directory: &Directory, token: Token) -> io::Result<()> {
@@ -48,8 +54,7 @@ impl Heartbeats {
 
     /// Whether a whole ttl has passed since the grant and the last heartbeat of a guard.
     pub(super) fn has_expired(&self, guard: &LeaseRecord) -> bool {
-        let slot = self.0.get(offset(guard.token)..).and_then(<[u8]>::first_chunk::<SLOT_BYTES>);
-        let last_ms = slot.map_or(0, |slot| u64::from_le_bytes(*slot)).max(guard.granted_at_unix_ms);
+        let last_ms = stored_time(&self.0, guard.token).max(guard.granted_at_unix_ms);
         clock::wall_unix_ms() > last_ms.saturating_add(guard.ttl_ms)
     }
 }

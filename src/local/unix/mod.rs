@@ -29,6 +29,9 @@
 mod claims;
 mod cleaners;
 mod directory;
+#[cfg(feature = "test-support")]
+#[path = "tests/fuzz.rs"]
+pub(crate) mod fuzz;
 mod heartbeats;
 mod host_directories;
 mod launcher;
@@ -40,6 +43,4 @@ mod server;
 mod session;
 
 pub use self::per_host::HostAgent;
-#[cfg(feature = "test-support")]
-pub(crate) use self::per_host::fuzz;
 pub(super) use self::{per_host::connect as connect_per_host, server::serve, session::connect};

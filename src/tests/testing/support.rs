@@ -20,6 +20,7 @@ use crate::{
     },
     transport,
     types::{ClusterId, Diagnostic, LeaseId, SettingNames},
+    write_lease,
 };
 pub use crate::{agent::every_cluster::check_planner_on_every_cluster, state_machine::bench::TableBench};
 
@@ -91,6 +92,13 @@ fn texts(bytes: &[u8]) {
         Some((4, rest)) => transport::fuzz::credentials(rest),
         #[cfg(all(feature = "tls", any(target_os = "linux", target_vendor = "apple")))]
         Some((5, rest)) => crate::local::fuzz::host_line(rest),
+        #[cfg(all(feature = "tls", any(target_os = "linux", target_vendor = "apple")))]
+        Some((6, rest)) => crate::local::fuzz::endpoint_file(&String::from_utf8_lossy(rest)),
+        #[cfg(all(feature = "tls", any(target_os = "linux", target_vendor = "apple")))]
+        Some((7, rest)) => crate::local::fuzz::heartbeats_file(rest),
+        Some((8, rest)) => write_lease::fuzz::token_file(rest),
+        #[cfg(feature = "http")]
+        Some((9, rest)) => crate::http::fuzz::request_part(rest),
         _ => {}
     }
 }

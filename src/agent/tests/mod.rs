@@ -11,6 +11,8 @@ mod belonging;
 mod belonging_scripts;
 #[cfg(test)]
 mod disaster_recovery;
+#[cfg(test)]
+mod discovery;
 #[cfg(feature = "test-support")]
 pub(crate) mod every_cluster;
 #[cfg(feature = "test-support")]

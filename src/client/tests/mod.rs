@@ -2,6 +2,7 @@
 
 use std::{
     collections::VecDeque,
+    io,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -12,6 +13,7 @@ use bytes::Bytes;
 use super::{
     connection::{ClusterConnection, Connector},
     failover::FailoverClient,
+    hosts::Lookup,
 };
 use crate::{
     codec,
@@ -26,6 +28,10 @@ use crate::{
     },
     types::{AgentName, ClusterId, NodeId},
 };
+
+const DUAL_STACK_NAME: &str = "app:1";
+const IPV4_HOSTS: [&str; 2] = ["192.0.2.1:1", "192.0.2.2:1"];
+const IPV6_HOSTS: [&str; 2] = ["[2001:db8::1]:1", "[2001:db8::2]:1"];
 
 /// The scripted result of a call.
 enum CallResult {
@@ -81,6 +87,12 @@ impl Transport for ScriptedTransport {
                 Err(CallError::Unknown { address, reason: NoResponseReason::TimedOut { within } })
             }
         }
+    }
+
+    async fn resolve(&self, address: &str) -> io::Result<Vec<String>> {
+        let hosts =
+            if address == DUAL_STACK_NAME { [IPV4_HOSTS, IPV6_HOSTS].concat() } else { vec![address] };
+        Ok(hosts.into_iter().map(String::from).collect())
     }
 
     async fn shutdown(&self) {}
@@ -226,6 +238,22 @@ async fn waiting_request_moves_on_when_another_request_does() {
     let answer = runtime::timeout(LONG, waiting).await.unwrap().unwrap();
     assert_eq!(answer, Response::QueueStatus(QueueStatus::Unknown));
     assert_eq!(called(&transport), ["a:1", "a:1", "b:1", "b:1"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn client_keeps_its_ip_version_while_no_host_answers() {
+    let lookup = Lookup::default();
+    // The two IPv4 hosts get the first two results.
+    let hosts_after = async |script: Vec<CallResult>| {
+        let (_, transport) = new_client(script);
+        let mut hosts = lookup.expand(&*transport, &[DUAL_STACK_NAME.to_owned()], (LONG, LONG)).await;
+        hosts.sort();
+        hosts
+    };
+    assert_eq!(hosts_after(vec![]).await, IPV4_HOSTS);
+    assert_eq!(hosts_after(vec![CallResult::NotSent, CallResult::NotSent, ok()]).await, IPV6_HOSTS);
+    assert_eq!(hosts_after(vec![]).await, IPV6_HOSTS, "an outage has changed the version");
+    assert_eq!(hosts_after(vec![ok()]).await, IPV4_HOSTS);
 }
 
 #[tokio::test]

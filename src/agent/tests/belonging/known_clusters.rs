@@ -158,6 +158,20 @@ fn secondary_host_blocks_a_bootstrap_unless_it_is_silent_or_a_listed_agent() {
     }
 }
 
+/// The coordinator may not reach that host, so only this agent can hold up the bootstrap.
+#[test]
+fn newcomer_is_not_ready_while_a_secondary_host_has_a_cluster() {
+    let mut machine = Belonging::new(Rules::default(), Contacts::default());
+    machine.handle(Moment::ZERO, Event::Opened { directory: None, stored: None });
+    machine.handle(Moment::ZERO, Scene::drawn("k").meeting(RunningNode::default()));
+    machine.handle(Moment::ZERO, Event::Recovered(Commitment::None));
+
+    for (secondary, is_ready) in [("k k", true), ("k k1?", false), ("k -", true)] {
+        machine.handle(Moment::ZERO, with_secondary_hosts("k", secondary).meeting(RunningNode::default()));
+        assert_eq!(machine.stance().readiness.to_wire().is_some(), is_ready, "{secondary}");
+    }
+}
+
 #[test]
 fn stored_cluster_is_given_up_for_a_newer_one_at_a_secondary_host() {
     assert_eq!(with_secondary_hosts("k1?", "k1? k2").with_directory(own_cluster(1), false), "give up for 2");

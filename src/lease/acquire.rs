@@ -24,7 +24,7 @@ use bytes::Bytes;
 
 use super::{
     Lease, Waiters,
-    acquisition::{Acquisition, OnWait},
+    acquisition::{Acquisition, HolderOptions, JobOptions, OnWait, RequestOptions},
     cancel_on_drop::OpenCancels,
     cluster::HeartbeatRecorder,
     command_queue::CommandQueue,
@@ -437,7 +437,7 @@ impl LeaseRequest {
 
     fn validate(self, wait: bool) -> Result<Acquisition, AcquireError> {
         let (name, set) = self.names.check()?;
-        let program = self.program.clone().transpose()?;
+        let program = self.program.transpose()?;
         look_alike::log_warning(name.as_str());
         let others = set.iter().flat_map(NameSet::members).skip(1);
         others.for_each(|member| look_alike::log_warning(member.name.as_str()));
@@ -474,33 +474,35 @@ impl LeaseRequest {
         // Requests contain whole milliseconds. The delay is rounded up, so that it doesn't end early. The ttl is
         // rounded down, so that the holder never counts on more time than the leader.
         let lock_delay_ms = ceil_ms(span);
-        let ttl_ms = floor_ms(ttl);
+        let ttl = Duration::from_millis(floor_ms(ttl));
         let wait = wait && self.wait_at_most != Some(Duration::ZERO);
         Ok(Acquisition {
             started_at: clock.now(),
             context: self.context,
-            name,
-            set,
-            program,
-            ttl: Duration::from_millis(ttl_ms),
-            ttl_ms,
+            options: RequestOptions {
+                name,
+                set,
+                program,
+                wait,
+                metadata: self.metadata,
+                mode: self.mode,
+                lock_delay_ms,
+            },
+            job: JobOptions {
+                period_ms: self.period.map_or(0, ceil_ms),
+                retry_failed: self.retry_failed,
+                late_by: self.late_by,
+            },
+            holder: HolderOptions {
+                policy: self.policy,
+                is_guard: self.is_guard,
+                kill_timer,
+                yield_to: self.yield_to,
+            },
+            ttl,
             limit: TimeLimit::new(self.wait_at_most, wait),
-            wait,
-            metadata: self.metadata,
-            policy: self.policy,
-            is_guard: self.is_guard,
-            kill_timer,
-            yield_to: self.yield_to,
-            mode: self.mode,
-            lock_delay_ms,
-            period_ms: self.period.map_or(0, ceil_ms),
-            retry_failed: self.retry_failed,
-            late_by: self.late_by,
+            requests: Default::default(),
             open_cancels: OpenCancels::default(),
-            overload: Default::default(),
-            has_requested: Default::default(),
-            was_too_old: Default::default(),
-            progress: Default::default(),
         })
     }
 }

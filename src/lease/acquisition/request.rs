@@ -1,11 +1,14 @@
 //! The part of an [`Acquisition`] that gets the cluster's first answer, through the [queue](crate::lease::command_queue).
 
 use std::{
-    sync::{Arc, atomic::Ordering},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
-use super::{AcquireReply, Acquisition, NO_TIMEOUT};
+use super::{Acquisition, NO_TIMEOUT};
 use crate::{
     error::AcquireError,
     lease::{
@@ -15,7 +18,7 @@ use crate::{
     },
     rpc::{BatchedRequest, RequestError, Response},
     runtime::{self, lock},
-    state_machine::{Acquire, Owner},
+    state_machine::{Acquire, Outcome, Owner},
     types::{LeaseId, Moment, floor_ms, limits::ACQUIRES_IN_FLIGHT_MAX},
 };
 
@@ -23,15 +26,38 @@ use crate::{
 const NO_TURN: &str = "the cluster is overloaded, and this process's earlier acquires took all the time; send fewer at a time, or allow \
                        more time";
 
+/// What has become of the requests of an acquisition. The caller's future shares it with the task of the queue.
+#[derive(Default)]
+pub(in crate::lease) struct RequestState {
+    progress: Mutex<Progress>,
+    /// The refusal of the last attempt, if the agent was overloaded.
+    pub(super) overload: Mutex<Option<RequestError>>,
+    /// Whether a lease id was drawn. Until then the call has had no effect.
+    pub(super) has_requested: AtomicBool,
+    /// Whether the cluster has found an attempt too old. The next lease ids [say so](LeaseId::is_retry).
+    pub(super) was_too_old: AtomicBool,
+}
+
 /// How far the queue has come with the present attempt.
 #[derive(Default)]
-pub(in crate::lease) enum Progress {
+enum Progress {
     /// There is no attempt, or its caller has given up.
     #[default]
     None,
     Waiting,
     /// It was sent after this reading of the clock.
     Sent(Moment, CancelOnDrop),
+}
+
+/// The cluster's answer for a lease id.
+pub(super) struct AcquireReply {
+    pub(super) outcome: Outcome,
+    /// The clock before the first copy of the request was sent.
+    pub(super) sent: Moment,
+    /// Whether an earlier copy may have been granted. Then the age of the grant is unknown, because the clock may have
+    /// gone back since.
+    pub(super) repeated: bool,
+    pub(super) cancel: CancelOnDrop,
 }
 
 /// Ends the attempt when the caller's future is dropped. That cancels its lease id, if it has one.
@@ -46,11 +72,11 @@ impl Drop for EndOnDrop<'_> {
 impl Acquisition {
     /// Whether the request can be in a batch. That of a run can't, because each copy says how late it is.
     pub(in crate::lease) fn fits_batch(&self) -> bool {
-        BatchedRequest::fits(self.set.as_ref(), &self.metadata) && self.period_ms == 0
+        BatchedRequest::fits(self.options.set.as_ref(), &self.options.metadata) && !self.job.has_period()
     }
 
     fn take_progress(&self) -> Progress {
-        std::mem::take(&mut lock(&self.progress))
+        std::mem::take(&mut lock(&self.requests.progress))
     }
 
     /// Draws a lease id, unless the caller has given up. `seen` was read before, so the id can't have ended at that index or earlier.
@@ -61,32 +87,31 @@ impl Acquisition {
         seen: u64,
         now: Moment,
     ) -> Option<Acquire> {
-        let mut progress = lock(&self.progress);
+        let mut progress = lock(&self.requests.progress);
         let Progress::Waiting = *progress else { return None };
-        let is_retry = self.was_too_old.load(Ordering::Acquire);
-        let lease_id = LeaseId::of_attempt(runtime::random_u128(), is_retry).marked(self.is_guard);
+        let is_retry = self.requests.was_too_old.load(Ordering::Acquire);
+        let lease_id = LeaseId::of_attempt(runtime::random_u128(), is_retry).marked(self.holder.is_guard);
         #[cfg(feature = "chaos")]
         runtime::program_event::emit(|| {
             runtime::program_event::ProgramEvent::Requested(lease_id, owner.node)
         });
-        self.has_requested.store(true, Ordering::Release);
+        self.requests.has_requested.store(true, Ordering::Release);
         *progress = Progress::Sent(now, CancelOnDrop::new(self, lease_id, owner.node));
-        let late = self.late_by.saturating_add(now.since(self.started_at));
         Some(Acquire {
-            name: self.name.clone(),
+            name: self.options.name.clone(),
             lease_id,
             owner,
-            ttl_ms: self.ttl_ms,
-            wait: self.wait,
-            metadata: self.metadata.clone(),
+            ttl_ms: floor_ms(self.ttl),
+            wait: self.options.wait,
+            metadata: self.options.metadata.clone(),
             seen,
-            mode: self.mode,
-            lock_delay_ms: self.lock_delay_ms,
-            period_ms: self.period_ms,
-            retry_failed: self.retry_failed,
-            late_ms: if self.period_ms > 0 { floor_ms(late) } else { 0 },
-            set: self.set.clone(),
-            program: self.program.clone(),
+            mode: self.options.mode,
+            lock_delay_ms: self.options.lock_delay_ms,
+            period_ms: self.job.period_ms,
+            retry_failed: self.job.retry_failed,
+            late_ms: self.job.late_ms(now.since(self.started_at)),
+            set: self.options.set.clone(),
+            program: self.options.program.clone(),
         })
     }
 
@@ -95,7 +120,7 @@ impl Acquisition {
     pub(super) async fn request_lease(self: &Arc<Self>) -> Result<Option<AcquireReply>, AcquireError> {
         let timeout = self.left_up_to(self.limit.answer, NO_TIMEOUT)?;
         let _end = EndOnDrop(self);
-        *lock(&self.progress) = Progress::Waiting;
+        *lock(&self.requests.progress) = Progress::Waiting;
         let (reply, has_to_wait) = self.context.queue.push(Command::Acquire(self.clone()), timeout);
         let answer = match self.limit.answer {
             // Boxed, so that the futures of all other acquires stay small.
@@ -103,7 +128,8 @@ impl Acquisition {
             None => reply.await.map_err(|_| self.stop_error())?,
         };
         let repeated = answer.repeated;
-        *lock(&self.overload) = answer.result.as_ref().err().filter(|failure| failure.is_overload()).cloned();
+        *lock(&self.requests.overload) =
+            answer.result.as_ref().err().filter(|failure| failure.is_overload()).cloned();
         let Progress::Sent(sent, mut cancel) = self.take_progress() else {
             return Err(answer
                 .result
@@ -111,7 +137,13 @@ impl Acquisition {
                 .map_or_else(|| self.timeout_error(), |failure| self.error_of(failure)));
         };
         match answer.result.and_then(Response::into_outcome) {
-            Ok(outcome) => Ok(Some(AcquireReply { outcome, sent, repeated, cancel })),
+            Ok(outcome) => {
+                cancel.is_in_table = matches!(
+                    outcome,
+                    Outcome::Granted { .. } | Outcome::GrantedAny { .. } | Outcome::Queued { .. }
+                );
+                Ok(Some(AcquireReply { outcome, sent, repeated, cancel }))
+            }
             // Nothing is to cancel: the queue reports an overload only if no copy had an effect.
             // The next attempt waits for its turn again, and its ttl counts from then.
             Err(failure) if answer.is_for_old_cluster || failure.is_overload() => {
@@ -139,7 +171,7 @@ impl Acquisition {
             if let Ok(answer) = runtime::timeout(time, &mut reply).await {
                 return answer.map_err(|_| self.stop_error());
             }
-            let mut progress = lock(&self.progress);
+            let mut progress = lock(&self.requests.progress);
             if let Progress::Waiting = *progress {
                 // Under the lock, so that it isn't sent after an error that promises no effect.
                 *progress = Progress::None;

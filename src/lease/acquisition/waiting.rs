@@ -2,7 +2,7 @@
 
 use std::{pin::pin, time::Duration};
 
-use super::{Acquisition, Attempt, OnWait, SHORT_WAIT};
+use super::{Acquisition, Attempt, OnWait};
 use crate::{
     error::AcquireError,
     lease::{cancel_on_drop::CancelOnDrop, renewer::WaiterHandle},
@@ -11,6 +11,8 @@ use crate::{
     types::{LeaseId, Moment, floor_ms},
 };
 
+/// A lease that comes after a shorter wait is treated as granted at once. After a longer one, a renewal adds little.
+pub(super) const SHORT_WAIT: Duration = Duration::from_millis(100);
 /// How long an agent waits for the grant before it answers with the position in the queue.
 const GRANT_POLL: Duration = Duration::from_secs(5);
 /// The same if there is a callback for the position.
@@ -28,7 +30,7 @@ impl Acquisition {
         repeated: bool,
         cancel: CancelOnDrop,
     ) -> Result<Attempt, AcquireError> {
-        tracing::debug!(name = %self.name, position = queue.position, "queued");
+        tracing::debug!(name = %self.options.name, position = queue.position, "queued");
         let mut waiter = self.context.renewer.add_waiter(id, self.ttl, sent);
         let grant_poll = if queue.on_wait.is_some() { GRANT_POLL_WITH_CALLBACK } else { GRANT_POLL };
         queue.report();
@@ -36,7 +38,7 @@ impl Acquisition {
         let mut short_wait = pin!(runtime::sleep(SHORT_WAIT));
         // A lease without renewals needs its whole ttl.
         let may_count_from_sent =
-            !repeated && self.policy.auto_renew && !runtime::is_ready(short_wait.as_mut());
+            !repeated && self.holder.policy.auto_renew && !runtime::is_ready(short_wait.as_mut());
         let poller = self.context.requester.is_remote().then(|| self.context.grant_polls.add_waiter());
         loop {
             if self.has_other_cluster(&cancel) {
@@ -76,7 +78,7 @@ impl Acquisition {
                 }
                 Ok(QueueStatus::Unknown) => continue,
                 Err(detail) if detail.is_transient() => {
-                    tracing::debug!(name = %self.name, %detail, "could not ask for the position in the queue; trying again");
+                    tracing::debug!(name = %self.options.name, %detail, "could not ask for the position in the queue; trying again");
                     continue;
                 }
                 Err(failure) => return Err(self.give_up(cancel, self.error_of(failure)).await),

@@ -1,0 +1,74 @@
+//! The part of an [`Acquisition`] that cancels its lease ids before it returns an error.
+//!
+//! Most errors promise the caller that it neither holds the lease nor waits for it. But a failed call may have left lease ids in the
+//! cluster: that of its last attempt, and those of earlier attempts, which [`CancelOnDrop`] cancels in the background. So the call
+//! first waits until the cluster has confirmed these cancellations. Without that confirmation, it returns
+//! [`AcquireError::Unknown`], which promises nothing.
+
+use std::time::Duration;
+
+use super::Acquisition;
+use crate::{
+    error::AcquireError,
+    lease::cancel_on_drop::{CancelOnDrop, cancel_timeout},
+    rpc::RequestError,
+    runtime,
+};
+
+impl Acquisition {
+    /// Cancels the acquisition, and returns the error that says why.
+    pub(super) async fn give_up(&self, cancel: CancelOnDrop, reason: AcquireError) -> AcquireError {
+        if matches!(reason, AcquireError::Stopped { .. }) {
+            return reason;
+        }
+        match cancel.run(self.cancel_time()).await {
+            None => reason,
+            Some(failure @ RequestError::Stopped(_)) => self.error_of(failure),
+            // It may still have the lease or its place in the queue. The reason promises that it has neither.
+            Some(failure) => self.error_of(RequestError::Unknown(failure.to_string().into())),
+        }
+    }
+
+    /// The caller's error if an attempt fails that was not the first. Waits until the earlier lease ids are cancelled.
+    pub(super) async fn error_after_retry(&self, error: AcquireError) -> AcquireError {
+        if self.open_cancels.is_empty()
+            || matches!(error, AcquireError::Stopped { .. } | AcquireError::Unknown { .. })
+        {
+            return error;
+        }
+        match self.finish_releases(self.cancel_time()).await {
+            Ok(()) => error,
+            // It may have waited for the release of another lease.
+            Err(_) if self.open_cancels.is_empty() => error,
+            Err(_) => {
+                let detail =
+                    format!("an earlier attempt of this call may still be in the queue; then: {error}");
+                self.error_of(RequestError::Unknown(detail.into()))
+            }
+        }
+    }
+
+    /// Waits for this process's releases of the name, and repeats the cancellations of earlier attempts that have failed.
+    pub(super) async fn finish_releases(&self, timeout: Duration) -> Result<(), RequestError> {
+        let releases = async {
+            self.context.pending_releases.wait(self.plain_name()).await;
+            if self.open_cancels.is_empty() {
+                return Ok(());
+            }
+            Box::pin(self.open_cancels.repeat(&*self.context.requester, timeout)).await
+        };
+        runtime::timeout(timeout, releases).await.unwrap_or_else(|runtime::TimedOut| {
+            let detail = "the release of this process's last lease was not confirmed in time".to_owned();
+            Err(RequestError::Unavailable(detail.into()))
+        })
+    }
+
+    /// How long a call that has failed waits until the cluster has removed it from the queue.
+    fn cancel_time(&self) -> Duration {
+        let usual = cancel_timeout(&*self.context.requester);
+        match self.left_of(self.limit.cancel) {
+            Some(left) if self.is_wait_over() => left,
+            left => left.map_or(usual, |left| left.min(usual)),
+        }
+    }
+}

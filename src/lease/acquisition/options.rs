@@ -1,0 +1,33 @@
+//! The checked options of an [`Acquisition`](super::Acquisition), divided by who acts on them: the cluster, or the holder.
+
+use bytes::Bytes;
+
+use crate::{
+    lease::{Waiters, renewer::RenewalPolicy},
+    runtime::KillTimer,
+    types::{AgentName, Mode, Name, NameSet},
+};
+
+/// What the cluster is asked for. Every attempt sends the same values.
+pub(in crate::lease) struct RequestOptions {
+    /// With a set, its first name.
+    pub(in crate::lease) name: Name,
+    pub(in crate::lease) set: Option<NameSet>,
+    /// The deadlock group. `None`: that of the agent or client.
+    pub(in crate::lease) program: Option<AgentName>,
+    /// Whether to wait in the queue of the name.
+    pub(in crate::lease) wait: bool,
+    pub(in crate::lease) metadata: Bytes,
+    pub(in crate::lease) mode: Mode,
+    pub(in crate::lease) lock_delay_ms: u64,
+}
+
+/// How this process treats the lease after the grant.
+pub(in crate::lease) struct HolderOptions {
+    pub(in crate::lease) policy: RenewalPolicy,
+    /// Whether the lease is for a `LeaseGuard`. Its lease ids [say so](crate::types::LeaseId::is_guard).
+    pub(in crate::lease) is_guard: bool,
+    /// `None` without a watchdog.
+    pub(in crate::lease) kill_timer: Option<KillTimer>,
+    pub(in crate::lease) yield_to: Option<Waiters>,
+}

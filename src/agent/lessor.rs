@@ -1,9 +1,15 @@
 //! The lessor: on the leader, it has a deadline for each holder and waiter, confirms renewals, and expires leases that
 //! were not renewed. Idle on the other members.
 //!
-//! [`LeaderExpiry`] contains the rules for deadlines, and has no clock and no I/O. This file gives it the time, and
-//! proposes the expiries that it returns. `lessor/deadlines.rs` reports applied changes to it, and `lessor/leadership.rs` changes
-//! of the leader.
+//! [`LeaderExpiry`] contains the rules for deadlines, and has no clock and no I/O. These files connect it to the node:
+//!
+//! | file | job |
+//! | --- | --- |
+//! | this one | starts and removes the deadlines of a term, and renews leases |
+//! | `lessor/deadlines.rs` | updates the deadlines after each applied entry |
+//! | `lessor/leadership.rs` | reports each change of the leader |
+//! | `lessor/timer.rs` | finds the deadlines that have passed |
+//! | `lessor/expiry_proposer.rs` | proposes their `Expire` entries |
 //!
 //! # Why no lease ends early, and none has two holders
 //!
@@ -27,37 +33,26 @@
 //!    term may still be on its way for a lease that new deadlines would treat as renewable.
 
 pub(super) mod deadlines;
+mod expiry_proposer;
 pub(super) mod leadership;
+mod timer;
 
 use std::{
     sync::{Arc, Mutex, OnceLock, atomic::Ordering},
     time::Duration,
 };
 
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 
-use self::deadlines::Deadlines;
+use self::{deadlines::Deadlines, expiry_proposer::ExpiryProposer};
 use super::context::NodeContext;
 use crate::{
-    expiry::leader::{LeaderExpiry, TimerStatus},
+    expiry::leader::LeaderExpiry,
     raft::{Consensus, ConsensusError, LeadershipProof, Replica},
     rpc::{RenewRejection, RenewResult, RequestError},
-    runtime::{
-        self, LogLimit, SummedLog, Tasks,
-        clock::{self, Clock},
-        injected_bug::injected,
-        lock,
-    },
-    state_machine::{Command, Entry},
-    types::{
-        AgentName, Drift, LeaseId, Moment, Name, Token,
-        limits::{EXPIRE_MAX, STORAGE_QUEUE_MAX},
-        round_to_ms,
-    },
+    runtime::{self, Tasks, clock::Clock, lock},
+    types::{Drift, LeaseId, Moment, round_to_ms},
 };
-
-/// The longest sleep of the timer, if no deadline is earlier.
-const TIMER_SLEEP_MAX: Duration = Duration::from_secs(60);
 
 /// Renews and expires leases while this node leads.
 pub(crate) struct Lessor {
@@ -68,9 +63,6 @@ pub(crate) struct Lessor {
     heartbeat: Duration,
     /// The timeout for applying a committed entry, and for a transfer of the leadership.
     commit_timeout: Duration,
-    /// Limits the proposed expiries. While the disks stall, they must not fill the queue of the storage, which would stop Raft.
-    expiry_slots: Semaphore,
-    expiry_log: SummedLog<(Name, AgentName)>,
     deadlines: Arc<Deadlines>,
     confirmations: Mutex<PendingConfirmations>,
     /// Only a founder has it.
@@ -96,8 +88,6 @@ impl Lessor {
             drift: settings.timing.clock_drift_max,
             heartbeat: settings.timing.heartbeat,
             commit_timeout: settings.attempt_timeout(),
-            expiry_slots: Semaphore::new(STORAGE_QUEUE_MAX / 4),
-            expiry_log: SummedLog::new(log_expiries),
             deadlines,
             confirmations: Mutex::default(),
             earliest_bootstrap: OnceLock::new(),
@@ -240,113 +230,7 @@ impl Lessor {
 
     /// Runs the timer that expires leases, until the node stops.
     pub(crate) async fn run_timer(self: Arc<Self>) {
-        runtime::select2(self.expire_at_deadlines(), self.expiry_log.run()).await;
+        let proposer = ExpiryProposer::new(self.clone());
+        runtime::select2(timer::run(&self, &proposer), proposer.run_log()).await;
     }
-
-    async fn expire_at_deadlines(self: &Arc<Self>) {
-        let mut stalls = LogLimit::new();
-        loop {
-            let now = self.clock.now();
-            let requested = {
-                let state = lock(&self.deadlines.state);
-                let next = state.expiry.as_ref().and_then(LeaderExpiry::next_wake);
-                next.unwrap_or(Moment::NEVER).min(now + TIMER_SLEEP_MAX)
-            };
-            *lock(&self.deadlines.next_wake) = requested;
-            let sleep = runtime::sleep_before_deadline(requested.since(now));
-            runtime::select2(self.deadlines.wake_timer.notified(), runtime::sleep(sleep)).await;
-            *lock(&self.deadlines.next_wake) = Moment::NEVER;
-            let mut clock_went_back = false;
-            let expired = {
-                let reading = self.replica.read();
-                let mut state = lock(&self.deadlines.state);
-                let Some(expiry) = state.expiry.as_mut() else { continue };
-                // Read under the lock. Otherwise a renewal could be handled first, with a later reading, and this one
-                // would look like a clock that went back.
-                let now = self.clock.now();
-                match expiry.handle_wake(requested, now) {
-                    TimerStatus::OnTime => {}
-                    TimerStatus::Stalled(delay) => {
-                        crate::metrics::count_stall();
-                        if let Some(not_logged) = stalls.admit(now) {
-                            tracing::warn!(
-                                ?delay,
-                                not_logged,
-                                "this agent was stalled; every lease lasts longer by this delay"
-                            );
-                        }
-                    }
-                    TimerStatus::ClockWentBack(by) => {
-                        crate::metrics::count_clock_went_back();
-                        runtime::log_limited!(
-                            error,
-                            ?by,
-                            "the clock of this agent went back; no lease expires until it has caught up, \
-                             and another agent takes over leadership"
-                        );
-                        clock_went_back = true;
-                    }
-                }
-                expiry.inherit_next(reading.table());
-                drop(reading);
-
-                let has_quorum = self.consensus.has_recent_quorum_ack();
-                injected!(ExpiriesPauseOnSlowLinks => let has_quorum = has_quorum && self.consensus.round_trip() < self.commit_timeout / 2);
-                if has_quorum {
-                    expiry.resume(now);
-                } else {
-                    expiry.pause(now);
-                }
-                injected!(ExpiryInAnyTerm => expiry.resume(now));
-                let targets = expiry.take_expired(now, EXPIRE_MAX);
-                (!targets.is_empty()).then(|| (expiry.term(), targets))
-            };
-            if clock_went_back {
-                let (consensus, timeout) = (self.consensus.clone(), self.commit_timeout);
-                self.tasks.spawn(async move { consensus.transfer_leadership(timeout).await });
-            }
-            if let Some((term, targets)) = expired {
-                let lessor = self.clone();
-                self.tasks.spawn(async move { lessor.propose_expiry(term, targets).await });
-            }
-        }
-    }
-
-    /// Notes the holders among these for the log. The others are waiters and lock delays.
-    fn note_expiries(&self, ids: &[LeaseId]) {
-        let reading = self.replica.read();
-        for view in ids.iter().filter_map(|id| reading.table().lease(id)) {
-            self.expiry_log.add((view.name, view.lease.owner.agent.clone()));
-        }
-    }
-
-    async fn propose_expiry(&self, term: u64, targets: Vec<(LeaseId, Option<Token>)>) {
-        let ids: Vec<LeaseId> = targets.iter().map(|(id, _)| *id).collect();
-        self.note_expiries(&ids);
-        let entry = Entry { wall_unix_ms: clock::wall_unix_ms(), command: Command::Expire { term, targets } };
-        injected!(ExpiryInAnyTerm => return self.consensus.propose_in_any_term(entry).await);
-        let _slot = self.expiry_slots.acquire().await;
-        // Without a timeout: the entry stays in the log until it is committed or this node is deposed.
-        let Err(error) = self.consensus.propose_in(term, entry).await else { return };
-        let error = error.to_string();
-        runtime::log_limited!(
-            warn,
-            term,
-            leases = ids.len(),
-            error,
-            "leases could not be expired; trying again"
-        );
-        let mut state = lock(&self.deadlines.state);
-        if let Some(expiry) = state.expiry.as_mut().filter(|expiry| expiry.term() == term) {
-            expiry.retry_expiry(&ids, self.clock.now());
-        }
-    }
-}
-
-/// No warning, because only the holder knows whether its lease was meant to expire.
-fn log_expiries(count: usize, examples: &[(Name, AgentName)]) {
-    let named: Vec<String> =
-        examples.iter().map(|(name, holder)| format!("{name:?} of {holder:?}")).collect();
-    let rest = if count > named.len() { ", …" } else { "" };
-    tracing::info!(leases = count, "expiring leases that were not renewed: {}{rest}", named.join(", "));
 }

@@ -1,0 +1,78 @@
+//! [`ExpiryProposer`]: proposes the `Expire` entry for the leases whose deadlines have passed, and logs their names.
+//!
+//! If a proposal fails, the timer finds its leases again after a pause. They can't be renewed meanwhile, because the entry may still
+//! be committed.
+
+use std::sync::Arc;
+
+use tokio::sync::Semaphore;
+
+use super::Lessor;
+use crate::{
+    runtime::{self, SummedLog, clock, injected_bug::injected, lock},
+    state_machine::{Command, Entry},
+    types::{AgentName, LeaseId, Name, Token, limits::STORAGE_QUEUE_MAX},
+};
+
+/// See the module's documentation.
+pub(super) struct ExpiryProposer {
+    lessor: Arc<Lessor>,
+    /// Limits the proposed expiries. While the disks stall, they must not fill the queue of the storage, which would stop Raft.
+    slots: Semaphore,
+    log: SummedLog<(Name, AgentName)>,
+}
+
+impl ExpiryProposer {
+    pub(super) fn new(lessor: Arc<Lessor>) -> Arc<Self> {
+        Arc::new(Self {
+            lessor,
+            slots: Semaphore::new(STORAGE_QUEUE_MAX / 4),
+            log: SummedLog::new(log_expiries),
+        })
+    }
+
+    /// Proposes the end of these lease ids, for the term whose deadlines have passed.
+    pub(super) async fn propose(self: Arc<Self>, term: u64, targets: Vec<(LeaseId, Option<Token>)>) {
+        let Lessor { consensus, deadlines, .. } = &*self.lessor;
+        let ids: Vec<LeaseId> = targets.iter().map(|(id, _)| *id).collect();
+        self.note_expiries(&ids);
+        let entry = Entry { wall_unix_ms: clock::wall_unix_ms(), command: Command::Expire { term, targets } };
+        injected!(ExpiryInAnyTerm => return consensus.propose_in_any_term(entry).await);
+        let _slot = self.slots.acquire().await;
+        // Without a timeout: the entry stays in the log until it is committed or this node is deposed.
+        let Err(error) = consensus.propose_in(term, entry).await else { return };
+        let error = error.to_string();
+        runtime::log_limited!(
+            warn,
+            term,
+            leases = ids.len(),
+            error,
+            "leases could not be expired; trying again"
+        );
+        let mut state = lock(&deadlines.state);
+        if let Some(expiry) = state.expiry.as_mut().filter(|expiry| expiry.term() == term) {
+            expiry.retry_expiry(&ids, self.lessor.clock.now());
+        }
+    }
+
+    /// Notes the holders among these for the log. The others are waiters and lock delays.
+    fn note_expiries(&self, ids: &[LeaseId]) {
+        let reading = self.lessor.replica.read();
+        for view in ids.iter().filter_map(|id| reading.table().lease(id)) {
+            self.log.add((view.name, view.lease.owner.agent.clone()));
+        }
+    }
+
+    /// Writes the noted expiries to the log. Runs until it is dropped.
+    pub(super) async fn run_log(&self) {
+        self.log.run().await;
+    }
+}
+
+/// No warning, because only the holder knows whether its lease was meant to expire.
+fn log_expiries(count: usize, examples: &[(Name, AgentName)]) {
+    let named: Vec<String> =
+        examples.iter().map(|(name, holder)| format!("{name:?} of {holder:?}")).collect();
+    let rest = if count > named.len() { ", …" } else { "" };
+    tracing::info!(leases = count, "expiring leases that were not renewed: {}{rest}", named.join(", "));
+}

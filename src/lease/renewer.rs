@@ -1,8 +1,23 @@
 //! [`Renewer`]: renews the leases and waiters of one agent or client.
 //!
-//! It is one task. It sleeps until a renewal is due, then sends one message for all renewals that are due now or
-//! soon. If there is no response, it sends them again, with growing pauses, until the deadline of each lease. A late
-//! response still counts, from the time of its own message (rule L1). The renewer never decides whether a lease is valid: [`LeaseState`] does that, by the clock.
+//! The renewer is one task, by default on a thread of the library (`renewer/hung_host.rs`). A renewal is due after a
+//! third of the ttl. The task sleeps until then, and sends one message for all renewals that are due now or soon. If
+//! there is no response, it sends them again, with growing pauses, until the deadline of each lease. The renewer never
+//! decides whether a lease is valid: [`LeaseState`] does that, by the clock.
+//!
+//! # Late responses
+//!
+//! A frozen leader answers nothing, and a lease can't wait until that message times out. So after the *hedge delay*
+//! (`renewer/message_times.rs`) the renewals go into a new message, while the first one stays open. Responses can
+//! therefore come late, and in any order.
+//!
+//! For example, a holds a lease with a ttl of 10 s. It sends a renewal at 0 s and another at 2 s, and the response to
+//! the first comes at 5 s. The leader may have got that message at once, and may then give the name to b at 10 s. So a
+//! must count from 0 s, and neither from 2 s nor from 5 s.
+//!
+//! **Invariant: a renewal counts from the time at which its own message was sent.** The leader counts from the arrival,
+//! which is later. So the holder's deadline passes before the leader's, and no name has two holders (rule L1 in
+//! `ARCHITECTURE.md`). A response never shortens a deadline, and has no effect after the deadline.
 
 mod cluster_events;
 mod hung_host;
@@ -309,7 +324,8 @@ impl Renewer {
         let is_stopping = state.is_stopped || policy.has_grace_period && self.is_recalling();
         let is_accepted = !is_stopping && (origin != Origin::Request || state.requested.remove(&id));
         if is_accepted {
-            // A lease without renewals is meant to expire, but not to kill.
+            // A lease without automatic renewals is meant to expire, so its end needs no warning. With a watchdog it
+            // needs one, because that end may kill the process.
             let unreported = if policy.auto_renew || has_watchdog { Some(name.clone()) } else { None };
             let lease = Subject::Lease { state: Arc::downgrade(lease), policy, has_watchdog, unreported };
             self.insert(state, id, lease);
@@ -523,7 +539,9 @@ impl Renewer {
                     let needs_schedule = match entry.next {
                         // The response to a newer message will schedule it.
                         NextRenewal::Sent(_) => is_in_message,
-                        // This response is late. A lease has a new deadline now, and just before the old one it had no next renewal.
+                        // This response is late, and the renewal has been scheduled again or given up. A lease needs a
+                        // new place in the schedule for its new deadline. Close to the old deadline it may have had
+                        // none, and would not be renewed again.
                         NextRenewal::Due(_) | NextRenewal::None => {
                             matches!(entry.subject, Subject::Lease { .. })
                         }

@@ -1,7 +1,14 @@
-//! The renewer stops while the program hangs, so that a deadlock doesn't keep its leases for ever.
+//! The renewer pauses while the program hangs, so that a deadlock doesn't keep its leases for ever.
 //!
-//! It releases nothing: a thread that blocks may be in the middle of a write, and relies on the deadline (rule L1). Each lease ends at
-//! its deadline, and goes on if the program runs again before that (rule L4).
+//! The *host* is the program's async runtime. The renewer runs on a thread of the library, so that a busy program loses
+//! no lease (`src/runtime/host.rs`). But that thread would also renew the leases of a program that never works again.
+//! So the renewals pause when a multi-thread host has run no task for `hung_after`, a minute by default. Only the
+//! renewals pause: `losses.rs` goes on, and warns of each lease that is lost. A program can choose to run the library
+//! on the host instead. A hang then stops the whole renewer, with its warnings.
+//!
+//! The renewer releases nothing in a hang: a thread that blocks may be in the middle of a write, and relies on having
+//! the name until the deadline (rule L1). Each lease ends at its deadline, and goes on if the program runs again before
+//! that (rule L4).
 
 use std::{sync::Arc, time::Duration};
 

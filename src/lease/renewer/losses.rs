@@ -1,6 +1,22 @@
-//! Warns once of each renewed lease that ends although its holder has not asked for that.
+//! Logs one warning for each lease that is lost, if it is renewed automatically or has a watchdog.
 //!
-//! The warning doesn't depend on a check by the program. And this file only observes: it ends no lease.
+//! A program may never check its lease, and the most common loss comes with no message. For example, a holds a lease
+//! with a watchdog, and its machine is cut off. No renewal is answered, the deadline passes, and a little later the
+//! watchdog kills the process. Without a warning, nothing in the log would explain the kill.
+//!
+//! So losses are found in two ways:
+//!
+//! - **By an event.** When the renewer ends a lease, removes it, or has no further renewal for it, it calls
+//!   [`Losses::observe`].
+//! - **By the clock.** [`Losses::watch_deadline`] notes the deadline of a lease that is at risk, and
+//!   [`Renewer::watch_deadlines`] observes the lease at that time. That loop runs beside the renewals, and goes on
+//!   while they pause for a program that hangs (`hung_host.rs`).
+//!
+//! The warnings of ordinary leases are summed up, because one outage can end thousands. A lease with a watchdog gets a
+//! warning of its own.
+//!
+//! **The warning depends neither on a message nor on a check by the program. And this file decides no loss:**
+//! [`LeaseState`] does that by the clock, or a caller gives the reason.
 
 use std::{collections::BTreeSet, convert::Infallible, sync::Arc};
 
@@ -16,11 +32,19 @@ use crate::{
 
 /// The losses of one agent or client.
 pub(super) struct Losses {
+    /// Sums up the losses of leases without a watchdog.
     log: Arc<SummedLog<(Name, LossReason)>>,
-    /// The deadlines of the leases with a failed renewal, without time for another one, or with a watchdog. No message tells of their end.
+    /// When to observe a lease, because it may expire without any message. A lease is here if
+    ///
+    /// - a renewal has failed; or
+    /// - no further renewal is scheduled before its deadline; or
+    /// - it has a watchdog, from the moment at which it is added.
+    ///
+    /// A renewal leaves the old deadline here. That is harmless: the lease is then observed, and found valid.
     deadlines: BTreeSet<(Moment, LeaseId)>,
     /// Lost leases with a watchdog. Their warnings wait until the renewer is unlocked, because a log may block.
     unwarned: Vec<Arc<LeaseState>>,
+    /// Wakes [`Renewer::watch_deadlines`] for a new deadline or a new warning.
     wake: Arc<Notify>,
 }
 
@@ -46,7 +70,11 @@ fn warn(count: usize, examples: &[(Name, LossReason)]) {
 }
 
 impl Losses {
-    /// Call this when a lease may have ended, or gets no further renewal.
+    /// Queues the warning if the lease is lost. If the lease is valid and gets no further renewal, watches its
+    /// deadline.
+    ///
+    /// Call this when a lease may have ended, or gets no further renewal. A second call gives no second warning,
+    /// because the first one takes the name out of `unreported`.
     pub(super) fn observe(&mut self, id: &LeaseId, entry: &mut RenewalEntry) {
         if entry.has_watchdog() {
             return self.observe_watchdog(id, entry);
@@ -70,6 +98,8 @@ impl Losses {
         }
     }
 
+    /// A valid lease with a watchdog is always watched, so each deadline that a renewal has moved leads to the next
+    /// one. [`LeaseState::warn_of_watchdog`] decides whether an end needs a warning, and gives only one.
     fn observe_watchdog(&mut self, id: &LeaseId, entry: &RenewalEntry) {
         let Subject::Lease { state, .. } = &entry.subject else { return };
         let Some(state) = state.upgrade() else { return };
@@ -84,7 +114,8 @@ impl Losses {
         }
     }
 
-    /// Call this when an entry is removed. Otherwise many short leases with a long ttl would fill the memory.
+    /// Stops watching the deadline of a lease with a watchdog. Call this when an entry is removed: every such lease is
+    /// watched, so many short leases with a long ttl would fill the memory.
     pub(super) fn forget(&mut self, id: &LeaseId, entry: &RenewalEntry) {
         if let Subject::Lease { state, has_watchdog: true, .. } = &entry.subject
             && let Some(state) = state.upgrade()
@@ -93,7 +124,8 @@ impl Losses {
         }
     }
 
-    /// Call this when a renewal has failed. At the deadline, the next one may still wait for its answer.
+    /// Has the lease observed at its present deadline, in the cases that `deadlines` lists. One failed renewal is
+    /// reason enough: at the deadline, the next renewal may still wait for its answer, and cause no event.
     pub(super) fn watch_deadline(&mut self, id: &LeaseId, entry: &RenewalEntry) {
         if let Subject::Lease { state, unreported: Some(_), .. } = &entry.subject
             && let Some(state) = state.upgrade()
@@ -128,7 +160,7 @@ impl RenewerState {
 }
 
 impl Renewer {
-    /// Runs until it is dropped.
+    /// Watches the deadlines, and writes the warnings. Runs until it is dropped.
     pub(super) async fn log_losses(&self) {
         let log = self.lock().losses.log.clone();
         runtime::select2(self.watch_deadlines(), log.run()).await;
@@ -148,6 +180,7 @@ impl Renewer {
         }
     }
 
+    /// Sleeps until the first watched deadline, observes the leases that are due, and warns of those with a watchdog.
     async fn watch_deadlines(&self) -> Infallible {
         let wake = self.lock().losses.wake.clone();
         loop {

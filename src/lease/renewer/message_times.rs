@@ -9,11 +9,14 @@ const HEDGES_PER_TTL: u32 = 6;
 const HEDGE_FLOOR_MIN: Duration = Duration::from_millis(100);
 pub(super) const HEDGE_FLOOR_MAX: Duration = Duration::from_secs(2);
 
-/// What happens after which time without a response.
+/// What happens after which time without a response, the shortest time first. With a ttl of 10 s and a fast link, the
+/// times are about 0.8 s, 1.7 s and 6.7 s.
 pub(super) struct MessageTimes {
-    /// A client sends the same message to another agent as well.
+    /// A client sends this same message to another agent as well, in case its own agent is the slow part. To the
+    /// renewer, that is still one message with one time of sending.
     pub(super) patience: Duration,
-    /// The renewals are scheduled again, for a new message.
+    /// The renewer schedules the renewals again, for a new message with its own time of sending. This message stays
+    /// open.
     pub(super) hedge_delay: Duration,
     /// The message is given up.
     pub(super) timeout: Duration,

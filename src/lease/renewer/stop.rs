@@ -1,5 +1,9 @@
 //! What becomes of the leases when their agent or client stops.
 //!
+//! A stop has two steps. [`Renewer::recall_all`] *recalls* the leases with a grace period: `Lease::is_recalled` becomes
+//! true, which asks the program to finish its work and release the lease. Meanwhile all leases are renewed and stay
+//! valid, also those without a grace period. [`Renewer::end_all`] then ends the leases that are left.
+//!
 //! | lease | at a stop |
 //! | --- | --- |
 //! | with a grace period | is recalled first, and stays valid until it is released; after the grace period it is left to expire |
@@ -8,8 +12,14 @@
 //! | lost, with a lock delay | is not released, so that the delay begins |
 //! | any other | is released |
 //!
-//! The work under a lease that is left to expire may still run. So the file lock whose end would let a successor expire the lease at
-//! once stays until the lease's deadline (rule L1).
+//! A lease that is *left to expire* ends in this process, but the cluster keeps it until its ttl has run out, because
+//! its work may still run.
+//!
+//! A restart must not cut that time short. An agent that starts and finds the file lock of its data directory free
+//! concludes that the last process has ended, and lets the leases of that process expire at once. Say that agent a is
+//! shut down while its program still writes under "job", and a new process starts with the same directory. With a free
+//! lock, b could get "job" during that write. **So the file lock is kept until the deadline of each lease that is left
+//! to expire with a grace period** (rule L1).
 
 use std::{
     sync::{Arc, Weak},
@@ -68,14 +78,15 @@ impl Renewer {
         *self.is_recalling.borrow()
     }
 
-    /// Waits until they are. Cancel-safe.
+    /// Waits until the leases with a grace period are recalled. Cancel-safe.
     pub(in crate::lease) async fn wait_for_recall(&self) {
         // Can't fail, because `self` has the sender.
         let _ = self.is_recalling.subscribe().wait_for(|is_recalling| *is_recalling).await;
     }
 
-    /// The first step of a stop: recalls the leases with a grace period, and waits until each one is released or its time is over.
-    /// Then it ends with this reason. Renewals must go on meanwhile. Without such leases, the first poll returns.
+    /// The first step of a stop: recalls the leases with a grace period, and waits until each one is released or its
+    /// time is over. A lease whose time is over ends with this reason, and is left to expire. Renewals must go on
+    /// meanwhile. Without such leases, the first poll returns.
     pub(crate) async fn recall_all(&self, reason: &LossReason) {
         self.is_recalling.send_replace(true);
         let mut recalled: Vec<_> = (self.lock().entries.iter())

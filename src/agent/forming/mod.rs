@@ -11,33 +11,71 @@
 //! | `init.rs` | an operator's command to form a cluster |
 //! | `directory_check.rs` | the evidence that a data directory is an old copy |
 //!
-//! # Words
+//! # The problem
 //!
-//! | word | meaning |
+//! Raft keeps one cluster consistent, but doesn't say which cluster an agent is in. The agents that are meant to be in
+//! one cluster are a *fleet*. A fleet can have several clusters, one after the other: a cluster in memory ends when
+//! most of its voters restart. Two clusters at once could give a name two holders. And an agent can't tell a cluster
+//! that has ended from one that it can't reach. So agents ask each other before they form, continue or give up a
+//! cluster.
+//!
+//! For example, a, b and c start in memory behind one DNS name, and expect three agents. Each asks the addresses in DNS
+//! who runs there, and hears of no cluster. a has the first address, so it proposes a cluster, and b and c promise to
+//! join it (`belonging/newcomer.rs`). Later b and c restart, and have lost their data. a hears no leader, finds their
+//! names under new node ids, and forgets the cluster (`belonging/member.rs`). The three form a new one, which grants
+//! nothing until the old leases have expired (`bootstrap.rs`).
+//!
+//! # Terms
+//!
+//! `docs/guarantees.md` has the terms of the manual, and `ARCHITECTURE.md` has the rules L1 to L11. Many times here are
+//! multiples of the longest election timeout, which is 550 ms by default.
+//!
+//! Where an agent finds others:
+//!
+//! | term | meaning |
 //! | --- | --- |
-//! | fleet | the agents that are meant to be in one cluster; it can have several clusters, one after the other |
 //! | host | an address at which an agent is asked; the agent may advertise another one |
-//! | listing | the hosts of the complete lists, such as DNS names |
-//! | secondary host | an IPv6 address of a name that also has IPv4 addresses; the listing lacks it |
+//! | complete list, listing | a source that has every running agent, such as a DNS name; the hosts of all such sources |
+//! | hint | a host from a source that may lack any agent, such as mDNS; hints have *settled* when all were asked, and none is new |
+//! | fixed list | the founders, or the members to join, in the settings of an agent without discovery |
+//! | contact | a host beyond the listing: a hint, a former member, or an agent that has called (`belonging/contacts.rs`) |
+//! | secondary host | an IPv6 address of a DNS name that also has IPv4 addresses; the listing lacks it |
 //! | capped answer | an answer of a name service that has only some of its hosts |
-//! | hint | a host from a list that may lack any agent |
-//! | contact | a host beyond the listing: a hint, a former member, or an agent that has called |
-//! | meeting | one agent asks another who it is, whichever clusters they have; the answer is an *introduction* |
-//! | round | the meetings that an agent begins at once; the machine judges their answers together |
-//! | partial round | a round that asks only a *sample* of the hosts; any other one is *whole* |
-//! | guide | another newcomer with an earlier address, which saves this one its whole rounds |
-//! | stance | what the machine has decided so far, as far as the answers to other agents depend on it |
-//! | standing | the part of an introduction that says whether the agent runs, is about to form a cluster, or has a provisional one |
-//! | kinship | whether another agent is of this fleet; for a whole cluster, that is its *verdict* |
-//! | twin | another fleet with the same secret and the same names |
-//! | witness | a voter of another cluster that is asked too, because one member's word must not decide the verdict |
+//!
+//! How it asks them:
+//!
+//! | term | meaning |
+//! | --- | --- |
+//! | meeting, introduction | one request "who are you?", which works between any clusters; its answer |
+//! | round | the meetings that an agent begins at once; the state machine judges their answers together |
+//! | whole round, partial round | a round that asks all hosts that are due; one that asks a sample, in a large fleet (`belonging/sampling.rs`) |
 //! | roll call | a member without a leader asks which agents run at the addresses of its voters |
-//! | survivor | an agent that has forgotten its cluster, because most voters have ended in memory |
+//!
+//! How a cluster begins:
+//!
+//! | term | meaning |
+//! | --- | --- |
 //! | newcomer | an agent with discovery and without a cluster |
+//! | guide | another newcomer with an earlier address, which this one keeps asking instead of all hosts |
+//! | survivor | an agent that has forgotten its cluster, because most voters have ended in memory |
 //! | plan, coordinator | the id and the members of a new cluster; the agent that creates the plan |
 //! | promise | an agent's word to join one plan, and no other |
+//! | has commands | the log has an entry for the lease table, so the cluster may have granted; an operator's *command* is `leasehold init` |
+//!
+//! When there are two clusters (`belonging/kinship.rs`, `belonging/succession.rs`):
+//!
+//! | term | meaning |
+//! | --- | --- |
+//! | kinship, verdict | whether another agent is of this fleet; whether another cluster is |
+//! | twin | another fleet with the same secret and the same discovery names, such as staging beside production |
+//! | newer, older | the cluster with the larger tokens, and the other one |
+//! | report | tells a newer cluster how long the leases of an older one may last, so that it grants nothing until then |
 //! | provisional | a new cluster of founders in memory that has no token yet, and would still give way to an older one |
 //! | generation | a cluster between two disaster recoveries; two generations that both have a leader are *rivals* |
+//!
+//! Three more terms are fields. `Stance` has the decisions so far that an agent's answers depend on. `Standing` is the
+//! part of an introduction that says whether the agent runs, is about to form a cluster, or has a provisional one.
+//! `Round::witnesses` are further voters of another cluster, because one member's word must not decide the verdict.
 
 mod advice;
 pub(super) mod belonging;

@@ -1,14 +1,32 @@
-//! [`Contacts`]: the addresses that an agent knows beyond a complete list. They outlive its nodes.
+//! [`Contacts`]: the addresses that an agent knows beyond a complete list, and when it asks each of them.
 //!
-//! | contact | is asked |
-//! | --- | --- |
-//! | a hint: from the program, or a founder or a member to join beside those | in turn, a limited number in each round |
-//! | a member of the cluster that the agent has forgotten, or has in its data directory | until the agent is ready; beside a complete list only now and then, because a round waits for silent ones |
-//! | an agent that has called from another cluster | once |
-//! | any of these that has answered as an agent of this fleet | until it fails to |
+//! An agent may have no complete list, or one that is wrong. For example, a, b and c run in memory, a is cut off, and
+//! from then on DNS lists only a. a forgets the cluster, and b and c remove a. When the network heals, nobody calls a,
+//! and DNS leads it nowhere. But a remembers the addresses of b and c, asks them now and then, and so joins again. That
+//! works because the contacts outlive the Raft nodes of their agent.
 //!
-//! Contacts only lead to agents. One that answers with a cluster prevents a new one. A silent or missing one neither prevents nor
-//! causes anything. So a partition, in which each side has only hints of itself, changes no decision.
+//! | contact | field | is asked |
+//! | --- | --- | --- |
+//! | a hint: from the program, or a founder or a member to join beside those | `hints` | in turn, a limited number in each round |
+//! | a member of the cluster that the agent has forgotten, or has in its data directory | `former_members` | until the agent is ready; beside a complete list only now and then, because a round waits for silent ones |
+//! | an agent that has called from another cluster | `callers` | once |
+//! | any of these that has answered as an agent of this fleet | `kin` | in every whole round, until it fails to answer |
+//!
+//! **Invariant: the answer of a contact is evidence, and its silence is none.** A contact that answers with a cluster
+//! can prevent a new one. A silent or missing contact neither keeps a cluster from forming, nor shows that a voter has
+//! ended. So a partition, in which each side has only hints of itself, changes no decision.
+//!
+//! # Settling
+//!
+//! Hints arrive one by one. Say that a starts with an old data directory, and the hint of b, which has a newer cluster,
+//! comes two seconds later. If a voted at once, it could help the replaced cluster to grant again. So an agent waits
+//! until its hints have *settled* before it continues a stored cluster without a leader, or forms a new one:
+//!
+//! - each hint has been asked;
+//! - for [`SETTLE_TIME`], no hint was new, the agent kept its address, and the network didn't come back;
+//! - the machine has a network, or has lacked one for [`OFFLINE_MAX`].
+//!
+//! Settled hints show that no other peer can be found now, and not that none exists.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,7 +46,7 @@ use crate::{
 
 /// How many hints an agent asks in a whole round, beside those that have answered before.
 pub(super) const HINTS_PER_ROUND: usize = 64;
-/// The same for a member that hears a leader.
+/// How many hints a member that hears a leader asks in a whole round.
 pub(super) const HINTS_PER_ROUND_OF_MEMBER: usize = 8;
 /// The most hints that are remembered although no list has them any more. A hint that comes and goes isn't new each time.
 const FORMER_HINTS_MAX: usize = MEMBERS_MAX;
@@ -36,7 +54,8 @@ const FORMER_HINTS_MAX: usize = MEMBERS_MAX;
 const CALLERS_MAX: usize = 16;
 /// Hints have settled when none was new for this long. Gossip needs a few of its rounds to reach a new peer.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
-/// The same on the program's own network, while a hint hasn't answered. Its dial may take 6 s.
+/// Replaces [`SETTLE_TIME`] on a network that the program provides, while a hint hasn't answered. A dial may take 6 s
+/// there.
 const SETTLE_TIME_WITH_SLOW_DIALS: Duration = Duration::from_secs(7);
 /// Hints don't settle while the machine has no network, for at most this long. After a power cut, a router may boot more slowly.
 const OFFLINE_MAX: Duration = Duration::from_secs(15);
@@ -50,27 +69,33 @@ const CALL_MEMORY: Duration = Duration::from_secs(5);
 pub(crate) struct Contacts {
     list: ListKind,
     kind: AddressKind,
-    /// The number of the last round that asked each hint, or 0.
+    /// Each hint that the agent has had, with the number of the last round that asked it, or 0.
     hints: BTreeMap<String, u64>,
     /// The present hints that no round has asked.
     unasked_hints: Vec<String>,
+    /// The counter from which `hints` gets its numbers. Only their order matters.
     rounds: u64,
-    /// Since a hint, the network or the own address was new.
+    /// The time since the last new hint, the return of the network, or the last change of the own address.
     quiet: Streak,
+    /// For how long the machine has had no network.
     offline: Streak,
+    /// The cluster that the agent has forgotten, or for which it has given up its own.
     former_cluster: Option<ClusterId>,
     former_members: BTreeSet<String>,
-    /// The position of the one whose turn it is, with a fixed list.
+    /// With a fixed list: the position in `former_members` at which the next sample begins.
     next_former_member: usize,
+    /// When a round last asked the addresses that are probably silent.
     last_rare_turn: Option<Moment>,
     callers: BTreeSet<String>,
-    /// The agents of this fleet that have answered.
+    /// The addresses at which agents of this fleet have answered.
     kin: BTreeSet<String>,
     /// The last call of a member of any cluster: when, from where, and by whom.
     last_call: Option<(Moment, String, Hindrance)>,
     /// The hosts that other agents of the fleet listed in the last round, if they and this one are looking for a cluster.
     pub(crate) listed_by_others: BTreeSet<String>,
-    /// Whether no guide will ask further hints for this agent: its guide is ready to form a cluster, or it has a stored one.
+    /// Whether this agent must add the hints that it has never asked to its samples. In a large fleet, a newcomer
+    /// leaves most hints to its guide (`sampling.rs`). That ends when the guide is ready to form a cluster, and an
+    /// agent with a stored cluster has no guide.
     pub(super) asks_remaining_hints: bool,
 }
 
@@ -85,7 +110,7 @@ pub(crate) struct Hints {
 /// The contacts for one round.
 pub(crate) struct DueContacts {
     pub(crate) addresses: BTreeSet<String>,
-    /// Those of them that are asked only because they have called.
+    /// Those of the addresses that are asked only because they have called.
     pub(crate) callers: BTreeSet<String>,
     pub(crate) settling: Settling,
 }
@@ -95,8 +120,12 @@ impl Contacts {
         Self { list, kind, ..Self::default() }
     }
 
-    /// Chooses the contacts to ask now, except those that the agent reaches in another way. Without `hints_max` it gives all hints, and
-    /// the caller [notes](Self::note_asked) those that it asks.
+    /// Chooses the contacts for the next round, and says whether the hints have settled.
+    ///
+    /// `is_known` is true for an address that needs no call as a contact: a listed one, a member in touch with the
+    /// leader, or the own one. With `hints_max`, the result has at most that many further hints, which count as asked.
+    /// Without it, the result has all hints: the caller draws a sample, and [notes](Self::note_asked) those that it
+    /// asks.
     pub(crate) fn next_turn(
         &mut self,
         now: Moment,
@@ -124,7 +153,7 @@ impl Contacts {
         turn
     }
 
-    /// Adds the hints that have waited longest.
+    /// Adds the hints that have waited longest to `turn`, and sets [`DueContacts::settling`].
     fn add_hints(&mut self, now: Moment, hints: Hints, hints_max: Option<usize>, turn: &mut DueContacts) {
         let has_come_online = self.offline.0.is_some() && !hints.is_offline;
         if has_come_online || hints.addresses.iter().any(|hint| !self.hints.contains_key(hint)) {
@@ -139,6 +168,8 @@ impl Contacts {
             .collect();
         waiting.sort();
 
+        // `waiting` keeps the hints that count as asked from here on. Without `hints_max` there are none, and all hints
+        // are offered for the sample.
         let not_taken = waiting.split_off(hints_max.unwrap_or(0).min(waiting.len()));
         self.note_asked(waiting.iter().map(|(_, hint)| hint));
         let unasked = not_taken.iter().filter(|(last_round, _)| *last_round == 0);
@@ -165,7 +196,8 @@ impl Contacts {
         }
     }
 
-    /// Notes the hosts at which the guide has met a peer. Like each peer that has answered, they are in every whole round.
+    /// Notes the hosts at which this newcomer's guide has met a peer, so that they count as asked. Like each peer that
+    /// has answered, they are in every whole round.
     pub(super) fn note_met_by_guide(&mut self, hosts: &[String]) {
         self.note_asked(hosts);
         for host in hosts {
@@ -175,7 +207,7 @@ impl Contacts {
         }
     }
 
-    /// The hints that a sample must have, so that they can settle.
+    /// The hints that were never asked, and that the next sample must have. Without them the hints would not settle.
     pub(super) fn remaining_hints(&mut self, now: Moment) -> Vec<String> {
         if !self.asks_remaining_hints || self.quiet.length(now) < SETTLE_TIME {
             return Vec::new();
@@ -183,12 +215,13 @@ impl Contacts {
         self.unasked_hints.iter().take(HINTS_PER_ROUND).cloned().collect()
     }
 
-    /// A partial round may have left out the addresses that are rarely asked, and the next whole one must not.
+    /// Makes the addresses that are probably silent due again. A partial round may have left them out, and the next
+    /// whole round must not.
     pub(super) fn repeat_rare_turn(&mut self) {
         self.last_rare_turn = None;
     }
 
-    /// The hints need their time again.
+    /// Restarts the time that the hints need to settle.
     pub(crate) fn unsettle(&mut self, now: Moment) {
         self.quiet = Streak::since(now);
     }
@@ -202,7 +235,8 @@ impl Contacts {
         self.former_members.contains(address)
     }
 
-    /// Whether this round asks the addresses that are probably silent. Then the next ones don't.
+    /// Whether this round asks the addresses that are probably silent. If so, the rounds of the next [`RARE_INTERVAL`]
+    /// leave them out.
     pub(crate) fn is_rare_turn(&mut self, now: Moment) -> bool {
         let is_due = self.last_rare_turn.is_none_or(|at| at > now || now.since(at) >= RARE_INTERVAL);
         if is_due {
@@ -216,7 +250,7 @@ impl Contacts {
         self.former_members.iter().chain(&self.callers).chain(&self.kin).cloned().collect()
     }
 
-    /// The same with only the next few former members.
+    /// Like [`beyond_hints`](Self::beyond_hints), but with only the next few former members. Each call moves on.
     pub(super) fn next_beyond_hints(&mut self) -> BTreeSet<String> {
         let count = self.former_members.len();
         let former_members =
@@ -269,7 +303,7 @@ impl Contacts {
         }
     }
 
-    /// For a new node.
+    /// Forgets what the rounds of the last Raft node have found, when the agent opens a new one.
     pub(super) fn forget_last_round(&mut self) {
         self.listed_by_others.clear();
         self.asks_remaining_hints = false;

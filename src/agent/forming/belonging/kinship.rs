@@ -4,7 +4,8 @@
 //! it, would give a name two holders. The handshake refuses an agent with another cluster name. Without such names there is only
 //! evidence:
 //!
-//! - An agent with a name to discover in common is of this fleet.
+//! - An agent with a *discovery name* in common is of this fleet. Those are the entries of [`Introduction::discover`],
+//!   such as a DNS name. In this file, "name" never means the name of an agent.
 //! - Other names prove nothing, because one fleet can have several. But the names of a fleet list all of its agents. So if its
 //!   discovery doesn't list this agent, it is a stranger.
 //! - One member's word doesn't decide for a cluster: it may have joined by mistake. The others are asked, too.
@@ -58,7 +59,7 @@ pub(crate) enum Kinship {
     Same,
     /// Nothing speaks against it: it lists this agent, has no discovery, or only one of the two has a cluster name.
     Possible,
-    /// It has other names, and nothing is known about their hosts.
+    /// The agent has other names, and nothing is known about their hosts.
     Doubtful,
     Stranger,
 }
@@ -69,7 +70,7 @@ pub(crate) enum Verdict {
     Ours,
     /// Most of its members that answer are of this fleet, but the silent ones could outnumber them. Or it may be a twin.
     Unconfirmed,
-    /// Its members have other names or none, which may be names of this fleet.
+    /// The cluster's members have other names or none, which may be names of this fleet.
     Plausible,
     Strangers,
 }
@@ -143,8 +144,16 @@ impl<'a> View<'a> {
                 && other.listed_hosts().is_none_or(|it| it.iter().any(is_ours))
     }
 
-    /// Whether such an agent counts for decisions. Beside a complete list it helps to form no cluster. And it stands in the way only if
-    /// its cluster can go on, or if its own list lets it find out that the cluster has ended.
+    /// Whether an agent of this fleet at an unlisted address counts for decisions. With only hints, it always does.
+    ///
+    /// Beside a complete list, such an agent never helps to form a cluster. If it has a cluster, counting it keeps the
+    /// listed agents from forming another one, so that wait must be able to end. Say that DNS lists a, b and c, and the
+    /// unlisted d still has an old cluster:
+    ///
+    /// - If d hears a leader, it counts: its cluster works.
+    /// - If the list that d gets has d itself, it counts: that list can show d that its voters have ended, and d can
+    ///   then forget the cluster (`voters.rs`).
+    /// - Otherwise d doesn't count. It might keep a dead cluster, and block a, b and c, for ever.
     pub(crate) fn counts_although_unlisted(self, other: &Introduction) -> bool {
         let lists_itself = other.lists(&other.member.addr);
         !self.round.listing.is_complete() || other.cluster.is_some_and(|it| it.has_leader || lists_itself)

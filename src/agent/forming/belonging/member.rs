@@ -1,11 +1,14 @@
-//! [`MemberState`]: the state of an agent whose node runs. It keeps its cluster until that one is replaced or lost.
+//! [`MemberState`]: the state of an agent whose node runs. The agent keeps its cluster until that is replaced or lost.
 //!
-//! **Replaced.** It keeps meeting the agents that may have another cluster, and `succession.rs` says which one goes on. If its own is the
-//! older one, it tells the newer one how long its leases are (`fleet/older_leases.rs`).
+//! **Replaced.** The agent keeps meeting the agents that may have another cluster, and `succession.rs` says which
+//! cluster goes on. If its own is the older one, the agent tells the newer one how long its leases are
+//! (`fleet/older_leases.rs`).
 //!
-//! **Lost.** A member that can forget its cluster, and hears no leader, asks whether a majority of the voters has ended (`voters.rs`). It
-//! then starts again as if it had crashed, so there is only one way to form a cluster. `forming/bootstrap.rs` explains why that is
-//! safe, even if the decision is wrong. It waits for durable voters that may return.
+//! **Lost.** A member in memory that hears no leader asks whether a majority of the voters has ended (`voters.rs`).
+//! With discovery, so does a durable member whose log has no entry for the lease table. If the majority has ended, the
+//! member forgets its cluster, and starts again as if it had crashed. So there is only one way to form a cluster.
+//! `forming/bootstrap.rs` explains why that is safe, even if the decision is wrong. The member waits instead if durable
+//! voters may return.
 //!
 //! **Refused.** The only member of a cluster stops when its fixed list leads to another cluster, for the reason in `opening.rs`.
 //!
@@ -125,7 +128,8 @@ impl MemberState {
         };
 
         // The larger tokens win. Only if no newer cluster has a leader, a provisional one gives way to an older one.
-        // A fixed list gives an agent no name in common with another cluster, so no answer makes that one its own (`kinship.rs`).
+        // Both rules need another cluster that is known to be of this fleet. So neither applies with a fixed list: such
+        // an agent has no discovery name by which it could know that (`kinship.rs`).
         let newer = newer_clusters(view, cluster, &node);
         let mut loss = succession::replacement(&newer).or_else(|| self.give_way(context, view, &node));
 
@@ -307,7 +311,7 @@ impl MemberState {
             return context.start_over(Loss::NeverFormed);
         }
 
-        // Only an agent in memory can forget a cluster that has commands.
+        // Only an agent in memory can forget a cluster whose log has entries for the lease table.
         context.survived = Some(voters);
         context.contacts.remember(Some(self.cluster), node.members);
         context.start_over(Loss::MajorityEnded)
@@ -332,7 +336,8 @@ impl MemberState {
 
 /// While this agent keeps its cluster, the fleet can form no second one. `voters.rs` says why that matters.
 fn wait_for_durable_voters(roll_call: &RollCall) -> Option<Wait> {
-    // An agent that never votes counts for no bootstrap. And without commands, the cluster may never have got going.
+    // An agent that never votes can't help to form a cluster, so it needn't wait. Nor need an agent whose log has no
+    // entry for the lease table: its cluster may never have got going.
     if roll_call.is_learner_only || !roll_call.node.has_commands {
         return None;
     }
@@ -372,7 +377,7 @@ fn reports_to_possible_successors(
     let interval = succession::report_interval(context);
     let mut reports = Vec::new();
     for seen in newer {
-        // It may only have the former address of a member.
+        // That cluster may be of another fleet, and only have the former address of a member.
         if seen.verdict == Verdict::Plausible {
             continue;
         }

@@ -1,14 +1,31 @@
-//! [`Opening`]: the state of a node that doesn't vote yet. It answers other agents, and goes on when three things hold.
+//! [`Opening`]: the state of a node that doesn't vote yet. The agent answers other agents, and goes on when three
+//! things hold.
 //!
-//! 1. **It knows its address.** A complete list must have it. If agents that the list hides could vote, the listed ones could form a second
-//!    cluster beside them. Hints form no cluster, so they needn't.
+//! 1. **The agent knows its address.** A complete list must have it. If agents that the list hides could vote, the
+//!    listed ones could form a second cluster beside them. Hints form no cluster, so they needn't.
 //! 2. **The cluster in its data directory is still that of the fleet** (`succession.rs`). With a majority of old directories, a replaced
 //!    cluster would grant again. So hints must have settled, unless a member of the stored cluster hears a leader. A recovery that has
 //!    never led is not the fleet's cluster while an earlier generation has a leader.
 //! 3. **The directory is no old copy** (`copy_check.rs`).
 //!
-//! The third may take any time, so the rounds for the second go on beside it, and one more follows a wait. A fixed list needs no round
-//! unless the directory is such a recovery, or a later generation has refused the check.
+//! The third may take any time, so the rounds for the second go on beside it, and one more follows a wait. A fixed list
+//! needs no round unless the directory is such a recovery, or a later generation has refused the check.
+//!
+//! # When all agents start at once
+//!
+//! An agent in this state tells others the id and the last token of its stored cluster, but hears no leader and doesn't
+//! count as running. So agents that start together can judge each other's directories before any of them votes. Say
+//! that a, b and c have discovery, and find each other:
+//!
+//! | their directories | what happens |
+//! | --- | --- |
+//! | all have one cluster | no round shows an obstacle; they check each other for old copies, and elect a leader |
+//! | a has a newer cluster | b and c wait although they are a majority of theirs, and give it up when the newer one has a leader |
+//! | a has a disaster recovery | a starts, because no old member runs; b and c wait, and then follow it (`succession.rs`) |
+//!
+//! **Invariant: an agent doesn't begin to vote in its stored cluster while it sees a cluster that may have replaced
+//! it.** A later generation counts only if the agent's own source of peers leads there, and no member of the stored
+//! cluster hears a leader.
 //!
 //! # The only member of a cluster
 //!
@@ -41,14 +58,17 @@ const SUCCESSOR_ELECTIONS: u32 = 20;
 /// The pause after a partial round grows with the listing up to this size.
 const PAUSED_HOSTS_MAX: usize = 72;
 
+/// How far the check for an old copy is.
 #[derive(Clone, Copy, Default, PartialEq)]
 enum Step {
+    /// The check has not begun, or must begin again, because the rounds show a reason to wait.
     #[default]
     Looking,
-    /// The last round was just before.
+    /// The check has begun right after a round. If it passes without a wait, that round is still fresh.
     Checking,
+    /// The check waits for other members. A newer cluster may appear meanwhile.
     WaitingForMembers,
-    /// One more round must follow.
+    /// The check has passed after a wait, so one more round must follow.
     Checked,
 }
 
@@ -64,20 +84,20 @@ enum Obstacle {
 pub(super) struct Opening {
     step: Step,
     has_address: bool,
-    /// Whether a round has not shown its address.
+    /// Whether a round has not shown this agent's address.
     pub(super) is_unlisted: bool,
     stored: Option<OwnCluster>,
     /// `None` in memory.
     check: Option<CopyCheck>,
-    /// The number of addresses in its last question.
+    /// The number of addresses in the check's last question.
     asked_by_check: usize,
     /// Whether the last round has found the hints unsettled. Then the next one may be partial.
     awaits_hints: bool,
     unsettled: Streak,
     recovery: RecoveryWatch,
-    /// Whether it is the only member of its cluster, and has a fixed list of others.
+    /// Whether the agent is the only member of its cluster, and has a fixed list of others.
     pub(super) is_alone_with_list: bool,
-    /// Since it has first met a running member of a cluster whose leader would refuse this start.
+    /// Since the agent has first met a running member of a cluster whose leader would refuse this start.
     other_election: Streak,
     /// Since a cluster that may have replaced the stored one has answered.
     successor_silence: Option<Streak>,
@@ -140,6 +160,8 @@ impl Opening {
         self.is_alone_with_list || self.stored.is_some() && !self.awaits_hints
     }
 
+    /// Whether a disaster recovery has written the directory, and its agent has not led since. Such a directory may be
+    /// a rehearsal.
     fn is_unused_recovery(&self) -> bool {
         self.check.as_ref().is_some_and(|check| check.directory.is_unused_recovery)
     }
@@ -163,7 +185,8 @@ impl Opening {
             Err(error) => return context.fail(error),
         };
 
-        // A directory that can't go on needs no address.
+        // The stored cluster is judged before the address. An agent must give up a replaced cluster, or refuse to
+        // start, also while no list has its address.
         if let Some(stored) = self.stored {
             let Some(whole) = WholeRound::of(view) else {
                 self.handle_partial_round(context, view, stored);
@@ -213,7 +236,7 @@ impl Opening {
         context.ask(if is_settled { Pause::None } else { pause_after(view.round) }, Question::Meet);
     }
 
-    /// The first rule that applies decides.
+    /// Why the stored cluster must not go on after this round. The first rule that applies decides.
     fn find_obstacle(
         &mut self,
         context: &Context,
@@ -268,6 +291,7 @@ impl Opening {
         self.wait_for_silent_successor(context, view, stored).map(Obstacle::Wait)
     }
 
+    /// A recovery that has never led must not start beside an earlier generation with a leader: the quorum wasn't lost.
     fn refuse_rehearsal(
         &mut self,
         context: &Context,
@@ -310,7 +334,11 @@ impl Opening {
         Ok(None)
     }
 
-    /// A service manager repeats a refused start, until one falls into an election of these clusters.
+    /// Whether to wait, because one of these clusters may be electing a leader, which would refuse this start.
+    ///
+    /// A service manager repeats a refused start again and again. Without the wait, one of those starts would fall into
+    /// an election, see no leader, and succeed. The wait ends after [`SILENT_ELECTIONS`], because running members may
+    /// have lost their quorum for good.
     fn awaits_election(&mut self, context: &Context, view: View<'_>, clusters: &[SeenCluster<'_>]) -> bool {
         let may_be_electing = clusters.iter().any(|seen| succession::has_running_member(view, seen.known.id));
         let election_time = context.rules.timing.election_timeout_max * SILENT_ELECTIONS;
@@ -392,8 +420,14 @@ fn pause_after(round: &Round) -> Pause {
     if round.is_partial() { backoff_for(round.due.min(PAUSED_HOSTS_MAX)) } else { round.backoff() }
 }
 
-/// An older cluster that works needs some rounds to notice the stored one, which has no bootstrap wait. A stored cluster with a leader
-/// grants already, and a restart must not interrupt that.
+/// Keeps the stored cluster from granting until an older cluster with a leader has had the time to report its leases.
+///
+/// The stored cluster has no bootstrap wait, and would grant right after its election. The older one needs some rounds
+/// to notice it. If the stored cluster has a leader, it grants already, and a restart must not interrupt that.
+///
+/// An older cluster without a leader causes no wait. It renews nothing, but its last leases may still run, and only a
+/// report that arrives before the next grant protects those. After a disaster recovery, the operator has vouched that
+/// there are none (`succession.rs`).
 fn await_reports(context: &mut Context, view: View<'_>, stored: OwnCluster) {
     if succession::has_leader(view, stored.id) {
         return;

@@ -1,13 +1,24 @@
 //! Which of two clusters of one fleet goes on (`kinship.rs`). Only a cluster with a leader replaces another one.
 //!
-//! **The larger tokens win.** Storage that has seen a token of the newer cluster rejects all of the older one, so that one is of no use any
-//! more. It reports its leases as soon as it sees the newer one, also if that has no leader yet: old directories have no bootstrap
-//! wait.
+//! For example, the durable agents a, b and c are switched off, and DNS drops them. d, e and f start, find no cluster,
+//! and form one. When a, b and c return, their directories are a majority of the old cluster. Both clusters could grant
+//! the same name, so one must end.
+//!
+//! **The larger tokens win.** The tokens of a cluster start at the time of its bootstrap or its disaster recovery, in
+//! milliseconds × 2^20, and each grant adds one. So the cluster that began later is the *newer* one, however long the
+//! older one goes on granting (rule L2). Storage that has seen a token of the newer cluster rejects all tokens of the
+//! older one, which is then of no use. Each agent tells others where its cluster stands: the next token is above
+//! [`KnownCluster::tokens_above`].
+//!
+//! Holders may still rely on leases of the older cluster. So its running members *report* the longest ttl, and the
+//! newer cluster grants nothing for that long (`fleet/older_leases.rs`). They also report to a newer cluster without a
+//! leader. That cluster may be restarting from its data directories, and would then grant right after its election:
+//! only a new cluster has a bootstrap wait.
 //!
 //! | the two clusters | what happens |
 //! | --- | --- |
 //! | the newer one has a leader | the older one's agents keep their data aside, and join it; it waits for their leases |
-//! | the newer one has none | the older one goes on; its agents wait at a restart from a directory, and name the strays (`opening.rs`) |
+//! | the newer one has none | the older one goes on; its agents wait at a restart from a directory, and name the newer one's agents (`opening.rs`) |
 //! | neither complete list has an agent of the other | both go on, and warn (`twins.rs`) |
 //! | they have fixed lists, which don't show that they are one fleet | both go on, and warn (`member.rs`) |
 //!
@@ -15,31 +26,57 @@
 //!
 //! # A provisional cluster
 //!
-//! Founders in memory form a cluster at each start at which their hints lead to none. Until it has a token, it is *provisional*: no storage
-//! has seen anything of it, so it gives way to a cluster that works. With a complete list it doesn't: that cluster could be one of old
+//! Founders in memory form a cluster at each start at which their hints lead to none. Say that the founders a, b and c
+//! restart out of reach of d, e and f, which joined later and keep the cluster working. The empty cluster of a, b and c
+//! is the newer one, and would end the leases of the working one for nothing.
+//!
+//! So a cluster of such founders is *provisional* until it has a token: no storage has seen anything of it, and it
+//! gives way to a cluster that works. With a complete list it doesn't: the working cluster could be one of old
 //! directories, whose tokens the storage has long passed.
 //!
-//! The two never both give up. A cluster is provisional only if no founder has release 0.1.3 or an older one.
-//! The members of a provisional cluster say that it has no leader, so no agent of any release gives up
-//! for it before its bootstrap entry is committed. And only its leader gives way, while it has neither stored nor proposed that entry.
-//! The working cluster reports its leases, which keeps the provisional one in its wait until each of its leaders has left.
+//! **Invariant: the provisional cluster and the working one never both give up.**
+//!
+//! - The members of a provisional cluster say that it has no leader. So no agent of any release gives up for it before
+//!   its bootstrap entry, which sets its first token, is committed.
+//! - Only its leader gives way, and only while it has neither stored nor proposed that entry. The remaining members may
+//!   elect another leader, which gives way in turn. Meanwhile the reports of the working cluster keep the provisional
+//!   one in its bootstrap wait.
+//! - A cluster is provisional only if no founder has release 0.1.3 or an older one, which doesn't know these rules.
 //!
 //! # A later generation
 //!
-//! An operator may rehearse a disaster recovery on a copy of a directory. That copy calls the members, and must not end their cluster.
-//! So an agent follows a later generation only if
+//! A disaster recovery turns one data directory into the next *generation* of its cluster, with larger tokens. But an
+//! operator may only be rehearsing, on a copy of a directory. That copy calls the members, and must not end their
+//! cluster. So an agent follows a later generation only if
 //!
 //! - its own source of peers leads there;
 //! - that generation has a leader, and larger tokens;
-//! - for [`LEADERLESS_ELECTIONS`], no member of its own cluster has heard a leader, and too few voters have run to elect one.
+//! - for [`LEADERLESS_ELECTIONS`], no member of its own cluster has heard a leader, and too few voters have run to
+//!   elect one.
 //!
-//! Clients follow any later generation. So a recovered directory that has never led doesn't start while an earlier generation answers
-//! with a leader (`opening.rs`). Once it has led, storage may have seen its tokens, and it always starts. So a rehearsal with the
-//! real secret is not noticed if its first start reaches no member with a leader. Clients and agents without a quorum then follow it,
-//! if their settings lead there. Only another secret rules that out.
+//! Clients follow any later generation. So a recovered directory that has never led doesn't start while an earlier
+//! generation answers with a leader (`opening.rs`). Once it has led, storage may have seen its tokens, and it always
+//! starts.
 //!
-//! Two generations that both have a leader are *rivals*, and so are two recoveries with the same number. Only an operator can choose.
-//! The earlier one reports all of its leases meanwhile, because it also renews those from before the recovery.
+//! Two generations that both have a leader are *rivals*, and so are two recoveries with the same number. Only an
+//! operator can choose. The earlier one reports all of its leases meanwhile, because it also renews those from before
+//! the recovery.
+//!
+//! ## What the agents don't guarantee
+//!
+//! **Leases across a recovery are the operator's duty.** `docs/recovery.md` demands that all holders and all remaining
+//! agents are stopped first, and that the operator confirms the end of all leases or waits them out. So a recovered
+//! agent grants as soon as it leads, and doesn't wait for old members, which are meant to be gone.
+//!
+//! Say that an operator recovers the directory of a while b and c still run. They grant a lease afterwards, and then
+//! all three restart. b and c don't vote, so a meets no leader, starts, and leads. b and c follow it under the three
+//! conditions above. Only at that point do they report the leases that were granted after the recovery, and a grants
+//! nothing more until those have ended. Between its election and that report, a can give such a name a second holder.
+//! The report narrows this gap, and doesn't close it. Storage that checks tokens stays safe, because the tokens of a
+//! are larger.
+//!
+//! **A rehearsal with the real secret can go unnoticed,** if its first start reaches no member with a leader. Clients
+//! and agents without a quorum then follow it, if their settings lead there. Only another secret rules that out.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -56,7 +93,8 @@ use crate::{
     types::{ClusterId, NodeId, Token},
 };
 
-/// In multiples of the longest election timeout.
+/// An agent follows a later generation when its own cluster has been unable to elect a leader for this many of the
+/// longest election timeouts.
 pub(super) const LEADERLESS_ELECTIONS: u32 = 10;
 /// A working cluster reports its leases within this many pauses between two rounds.
 const REPORT_ROUNDS: u32 = 5;
@@ -84,7 +122,7 @@ pub(super) fn other_clusters(view: View<'_>, own: ClusterId) -> Vec<SeenCluster<
     clusters
 }
 
-/// Those of them that are newer, and no generation of the own one.
+/// The other clusters that are newer, and no generation of the own one.
 pub(super) fn newer_clusters(view: View<'_>, own: OwnCluster) -> Vec<SeenCluster<'_>> {
     let mut clusters = other_clusters(view, own.id);
     clusters.retain(|it| !it.known.id.has_same_origin(own.id) && is_newer(&it.known, own));
@@ -135,12 +173,13 @@ fn members(view: View<'_>, cluster: ClusterId) -> impl Iterator<Item = &Introduc
         .filter(move |it| it.cluster.is_some_and(|it| it.id == cluster))
 }
 
-/// Whether one of them hears a leader.
+/// Whether this agent or another member that has answered hears a leader.
 pub(super) fn has_leader(view: View<'_>, cluster: ClusterId) -> bool {
     members(view, cluster).any(|member| member.cluster.is_some_and(|it| it.has_leader))
 }
 
-/// Whether one of them takes part in elections. An older release doesn't say it.
+/// Whether this agent or another member that has answered takes part in elections. An agent in `Opening` doesn't. An
+/// older release doesn't say it, and counts as running.
 pub(super) fn has_running_member(view: View<'_>, cluster: ClusterId) -> bool {
     members(view, cluster).any(|member| member.standing.is_none_or(|standing| standing.is_running))
 }
@@ -156,6 +195,8 @@ pub(super) enum Recovery {
 /// Applies the rule for later generations to one round after the other.
 #[derive(Default)]
 pub(super) struct RecoveryWatch {
+    /// Since when the own cluster has been unable to elect a leader. The time begins only in a round that shows a later
+    /// generation.
     leaderless: Streak,
 }
 
@@ -176,7 +217,8 @@ impl RecoveryWatch {
         let running: BTreeSet<NodeId> = running.map(|member| member.node).collect();
         let may_elect = 2 * voters.intersection(&running).count() > voters.len();
 
-        // One missed answer of the later generation doesn't restart the time.
+        // If the time is running, an earlier round has shown the later generation. One missed answer of that generation
+        // doesn't restart the time.
         let has_seen_it = !later.is_empty() || self.leaderless.0.is_some();
         let leaderless_for =
             self.leaderless.update(context.now, has_seen_it && !has_leader(view, own.id) && !may_elect);
@@ -202,12 +244,14 @@ impl RecoveryWatch {
     }
 }
 
-/// The time of a recovery, in milliseconds since 1970. Its tokens show it.
+/// The time of a recovery, in milliseconds since 1970. The tokens of a generation start at that time, and it takes 2^20
+/// grants to move them by one millisecond.
 fn recovered_at(later: &SeenCluster<'_>) -> u64 {
     later.known.tokens_above.map_or(u64::MAX, Token::unix_ms)
 }
 
-/// Tells a later generation of the leases that were granted after its recovery.
+/// Tells a later generation of the leases that were granted after its recovery. The operator has vouched for the end of
+/// the earlier ones.
 fn report_to_generation(later: &SeenCluster<'_>) -> Report {
     Report { granted_after: Some(recovered_at(later)), ..report_to(later) }
 }

@@ -32,7 +32,7 @@ pub(super) enum Tie {
     Firm,
     /// Only a remembered host or the list of another agent connects the two.
     Weak,
-    /// It is the cluster of another fleet.
+    /// The cluster is that of another fleet.
     None,
 }
 
@@ -106,7 +106,9 @@ impl TwinWatch {
             }
         }
 
-        // An agent that knows no other cluster and lists only itself returns at once through the leader that calls it.
+        // A weak tie counts at once for an agent without another choice: it has no cluster, lists only itself, and sees
+        // no cluster with a firm tie. Say that a has restarted in memory, and its DNS answer has only a. The leader
+        // still lists a, and calls it. That call is the only way back, so a joins without waiting.
         if has_other_choice {
             round.possible_twins = possible_twins;
         }

@@ -1,19 +1,34 @@
 //! [`Voters`]: whether a majority of the voters has probably ended. Pure.
 //!
-//! There are two kinds of evidence about a voter:
+//! A member that hears no leader must choose between waiting and forgetting its cluster (`member.rs`). Silence alone is
+//! no reason to forget, because the member may be cut off. So it looks for evidence about each voter:
 //!
-//! - **Replacement.** An agent with its name answers under another node id, or another node answers at its address.
-//! - **Absence.** It is silent, and many answers of a complete list lack it, which once had it.
+//! | the voter is | if |
+//! | --- | --- |
+//! | *replaced* | an agent with its name answers under another node id, or another node answers at its address |
+//! | *absent* | it is silent, and many answers of a complete list lack it, which once had it |
+//! | *ended* | it is replaced or absent |
+//! | *awaited* | it has ended, but is durable, and no durable agent has replaced it: its directory may return |
+//! | *gone* | it has ended, and is not awaited |
 //!
-//! Both make an agent forget its cluster. For that cluster, this is the same as a crash. Only replacements let the agent form the next one
-//! with fewer agents than expected (`newcomer.rs`).
+//! An agent forgets its cluster when so many voters have ended that no majority is left. For that cluster, this is the
+//! same as a crash. Only replaced voters let the agent form the next cluster with fewer agents than expected
+//! (`newcomer.rs`).
 //!
-//! **A durable voter outlives its process.** If agents in memory formed a cluster in its absence and then stopped, the data directories
-//! would return and never hear of that cluster: they would grant its names at once, with smaller tokens. So an agent that could help to
-//! form such a cluster counts a durable voter as ended only if a durable agent has replaced it. That agent stores the next cluster.
+//! # Durable voters
 //!
-//! No evidence proves that the cluster has ended. An agent that is cut off knows the voters as they were, and the cluster may have gone on
-//! with others. To that agent, a voter that gave up its vote and then restarted looks the same as one that crashed.
+//! A durable voter outlives its process. Say that the durable voters a, b and c crash, and DNS drops them. If the
+//! learners d, e and f, which run in memory, formed a cluster and later stopped, no trace of it would remain. a, b and
+//! c would return, and grant its names at once, with smaller tokens.
+//!
+//! **So an agent that could help to form such a cluster keeps the old one while the awaited voters could restore its
+//! majority.** A durable agent that replaces a voter ends the wait for that voter, because it stores the next cluster.
+//!
+//! # No proof
+//!
+//! No evidence proves that the cluster has ended. An agent that is cut off knows the voters as they were, and the
+//! cluster may have gone on with others. To that agent, a voter that gave up its vote and then restarted looks the same
+//! as one that crashed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +42,7 @@ pub(crate) struct Voters {
     pub(crate) sets: Vec<BTreeSet<NodeId>>,
 }
 
-/// What an agent has found by asking others. It is one of them itself.
+/// What an agent has found by asking others. The agent itself is among the running ones.
 #[derive(Debug, Default)]
 pub(crate) struct Sightings {
     /// The node id of each agent that answered, by its name.
@@ -55,7 +70,7 @@ impl Sightings {
 }
 
 impl Voters {
-    /// Whether too few of them are left, by any evidence.
+    /// Whether so many voters are replaced or absent that no majority is left.
     pub(crate) fn have_probably_ended(&self, sightings: &Sightings) -> bool {
         self.lack_majority(|node, voter| sightings.has_ended(node, voter))
     }
@@ -81,7 +96,7 @@ impl Voters {
             || sightings.durable.get(&voter.addr).is_some_and(is_new_name)
     }
 
-    /// Whether too few of them are left by replacements alone, if agents with these names, addresses and node ids run.
+    /// Whether too few voters are left by replacements alone, if agents with these names, addresses and node ids run.
     pub(super) fn are_replaced_by<'a>(
         &self,
         agents: impl Iterator<Item = (&'a String, &'a String, NodeId)>,

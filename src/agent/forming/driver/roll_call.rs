@@ -23,7 +23,8 @@ use crate::{
 
 /// The answer from an address.
 enum Found {
-    /// A member of this cluster that hears a leader, or waits for one as long as it takes.
+    /// A member of this cluster that won't forget it: the member hears a leader, or keeps the cluster in its data
+    /// directory.
     LivingMember,
     Agent {
         name: String,
@@ -142,11 +143,16 @@ impl Driver {
         }
     }
 
-    /// Asks a member of another cluster for its storage, because founders with empty directories bootstrap without this agent.
+    /// The name of the agent at this address, if it is durable and may count as the replacement of a durable voter
+    /// (`belonging/voters.rs`).
+    ///
+    /// The agent is a member of another cluster. Founders with empty directories bootstrap without this agent, which
+    /// would otherwise wait for their old directories for ever.
     async fn durable_name_at(&self, address: &str) -> Option<String> {
         let agent = self.meetings.meet(address).await.ok()?;
 
-        // If both have names, the rounds find a successor, and tell it from a stranger.
+        // If both agents have discovery names, the roll call needn't decide. The rounds find the other cluster, and can
+        // tell whether it is of this fleet (`belonging/kinship.rs`).
         let have_names = self.settings.discovery().is_some() && !agent.discover.is_empty();
         if have_names || agent.member.in_memory { None } else { Some(agent.member.agent) }
     }

@@ -1,8 +1,8 @@
 //! Takes this agent out of the membership, or takes its vote when it stops. `manager/stops.rs` has the leader's side.
 //!
-//! With discovery, an agent that is shut down gives up its vote first: always in memory, and with a data directory only while
-//! enough voters remain, and the disks keep their majority. With a fixed list it keeps its vote, and says goodbye only if an agent in
-//! memory could get that vote.
+//! With discovery, an agent that is shut down gives up its vote first: always in memory, and with a data directory only
+//! while enough voters remain, and most of them are durable. With a fixed list it keeps its vote, and says goodbye only
+//! if an agent in memory could get that vote.
 
 use std::{sync::Arc, time::Duration};
 
@@ -77,14 +77,14 @@ pub(crate) async fn run_stop_step<T>(
 /// What an agent does about its membership when it is shut down. A stop looks the same for a restart and for good.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Departure {
-    /// It leaves, because the settings say so.
+    /// The agent leaves, because the settings say so.
     Leave,
-    /// It leaves, because it is in memory, and never returns under its id.
+    /// The agent leaves, because it is in memory, and never returns under its id.
     ForGood,
-    /// It has a data directory, and gives up its vote unless fewer voters than these would remain. Otherwise, stopping all agents
-    /// in turn would leave all data on the last disk.
+    /// The agent is durable, and gives up its vote unless fewer voters than these would remain. Otherwise, stopping all
+    /// agents in turn would leave all data with the last one.
     MayReturn { voters_min: usize },
-    /// It goes on as a learner. A member that is removed isn't told so, and would take long to find out.
+    /// The agent goes on as a learner. A member that is removed isn't told so, and would take long to find out.
     #[cfg_attr(
         not(all(feature = "tls", any(target_os = "linux", target_vendor = "apple"))),
         expect(dead_code, reason = "only the agent of a host does this")
@@ -114,7 +114,7 @@ pub(crate) async fn depart(
     start_number: u64,
 ) {
     let Some(departure) = context.settings.departure_on_stop() else {
-        // A leader of release 0.1.6 protects the disks' majority only if it can tell this stop from a crash.
+        // A leader of release 0.1.6 protects the durable majority only if it can tell this stop from a crash.
         if may_lose_vote_to_memory(context) {
             say_goodbye(context, router, manager, ONLY_GOODBYE, start_number).await;
             log_how_to_retire(context);
@@ -298,7 +298,7 @@ fn log_too_few_replicas(context: &NodeContext) {
 }
 
 /// Whether the quorum has gone with voters that stopped in order, and kept their votes. Then no election brings it back.
-fn waits_for_stopped_disks(consensus: &Consensus) -> bool {
+fn waits_for_stopped_durable_voters(consensus: &Consensus) -> bool {
     let members = consensus.membership().members;
     let voters = || members.values().filter(|seat| seat.is_voter);
     let has_stopped = |seat: &&Seat| !seat.member.in_memory && seat.member.learner_only;
@@ -326,7 +326,7 @@ async fn step_down(
     let voters_min = match departure {
         // The last leader may have ended before its answer came.
         _ if !votes && is_cluster_gone => return Ok(true),
-        Departure::ForGood if waits_for_stopped_disks(consensus) => return Ok(true),
+        Departure::ForGood if waits_for_stopped_durable_voters(consensus) => return Ok(true),
         Departure::Leave | Departure::ForGood => 0,
         Departure::Standby => 1,
         Departure::MayReturn { voters_min } => {

@@ -304,7 +304,7 @@ impl MembershipManager {
         if !promote.is_empty() || !demote.is_empty() {
             self.confirm_new_voters(view, &promote, &demote).await?;
         }
-        if matches!(reason, ChangeReason::RestoreDiskMajority | ChangeReason::SpreadOverZones) {
+        if matches!(reason, ChangeReason::RestoreDurableMajority | ChangeReason::SpreadOverZones) {
             // Shrinking relies on the steadiness of all members, so each zone must prove it for longer next time (rule L11).
             let shrinks = demote.len() > promote.len();
             let proven = view.members.iter().filter(|(node, member)| {

@@ -15,19 +15,21 @@
 //!   enough voters remain.
 //! - **Replacing is quick, shrinking is slow.** A learner takes the vote of a silent voter within seconds, while a majority is left to
 //!   agree. That costs nothing if the voter returns. Fewer voters tolerate fewer failures, so shrinking waits until voters are dead.
-//! - **With a fixed list, a silent voter is more likely restarting than asleep.** So only a change from one data directory to another is
-//!   quick.
-//! - **Data directories keep their majority** (`planner/disk_majority.rs`), and then **votes spread over zones** (`planner/placement.rs`).
-//! - **Lasting faults don't move votes for ever (rule L11).** A voter that answers, however late and also with a hung disk, keeps its
-//!   vote until it is dead. Steady learners get votes first, and two flapping members don't pass a vote back and forth.
-//!   Complete outages of more than about 6 s look like sleep, so each of them can move a vote.
+//! - **With a fixed list, a silent voter is more likely restarting than asleep.** So a vote moves quickly only from one
+//!   durable agent to another.
+//! - **Durable agents keep their majority** (`planner/durable_majority.rs`), and then **votes spread over zones**
+//!   (`planner/placement.rs`). A durable agent is one with a data directory.
+//! - **Lasting faults don't move votes for ever (rule L11).** A voter that answers, however late and also with a hung
+//!   disk, keeps its vote until it is dead. A member *flaps* if it has brief outages again and again
+//!   (`manager/outages.rs`). Learners that don't flap get votes first, and two flapping members don't pass a vote back
+//!   and forth. Complete outages of more than about 6 s look like sleep, so each of them can move a vote.
 //! - **Plans converge.** Without new events, a few steps lead to a state with no further step. A test verifies this.
 //!
 //! Rejected: removing a single dead voter without a replacement (four voters tolerate one failure, like five with one
 //! dead); preferring older members (only health, storage and zones count, and the smaller id breaks ties).
 
 mod departures;
-mod disk_majority;
+mod durable_majority;
 mod placement;
 
 use std::{
@@ -54,7 +56,7 @@ pub(crate) struct MembershipPolicy {
     pub(crate) reachable_within: Duration,
     /// A learner replaces a voter that sends no answer at all for this long. At most `dead_after`.
     pub(crate) replace_after: Duration,
-    /// Whether the agent has founders or members to join, and no discovery. Then `replace_after` applies only between data directories.
+    /// Whether the agent has founders or members to join, and no discovery. Then `replace_after` applies only between durable agents.
     pub(crate) has_fixed_list: bool,
     /// A voter that is silent for this long is dead. It is replaced, or the voters shrink.
     pub(crate) dead_after: Duration,
@@ -68,8 +70,12 @@ impl MembershipPolicy {
         self.replace_after.max(self.dead_after / 2)
     }
 
-    /// A flapping learner replaces a flapping voter after this time. By default, it ends before the next voter vanishes 10 s later, also
-    /// after an election.
+    /// A flapping learner replaces a flapping voter after this time. The time is longer than `replace_after`, so that
+    /// the two don't pass the vote back and forth.
+    ///
+    /// A much longer time would cost the quorum when voters vanish one after the other: of the voters a, b and c, a
+    /// must be replaced before b goes. The defaults leave time for that, and for an election, if they vanish 10 s
+    /// apart.
     fn replace_flapping_after(&self) -> Duration {
         self.replace_after.saturating_mul(2).min(self.dead_after)
     }
@@ -78,21 +84,30 @@ impl MembershipPolicy {
 /// What a restart does to a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum MemberKind {
-    /// Its agent joins again, as a new member.
+    /// The agent joins again, as a new member.
     InMemory,
-    /// It returns with its data directory.
-    OnDisk,
-    /// It forms a new cluster with the other founders, if they restart too. Without their votes, this cluster would go on beside that
-    /// one. A member in memory counts as a founder until it has said that it is none.
+    /// The member returns with its data directory.
+    Durable,
+    /// The agent forms a new cluster with the other founders, if they restart too. Without their votes, this cluster
+    /// would go on beside that one. A member in memory counts as a founder until it has said that it is none.
     FounderInMemory,
 }
 
 /// The leader's view of one member.
+///
+/// An agent that restarts without its data joins under a new node id, so the membership has it twice for a while. Say
+/// that agent a was member 1, and is back as member 7. Three fields of member 1 describe that:
+///
+/// | field | says | effect |
+/// | --- | --- | --- |
+/// | `namesake` | 7 may be the same agent | if 1 loses its vote, 7 is the first choice for it |
+/// | `successor` | 7 is the same agent, and answers | 1 counts as dead at once, and its vote waits for 7 to catch up |
+/// | `is_replaced` | 1 never returns | while 1 is unreachable, it counts as dead; as a learner it is removed at once |
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct MemberView {
     pub(crate) is_voter: bool,
     pub(crate) kind: MemberKind,
-    /// Its label, or else the host of its address.
+    /// The member's zone label, or else the host of its address.
     pub(crate) zone: String,
     /// Whether its settings allow it to vote, and it isn't about to stop.
     pub(crate) may_vote: bool,
@@ -149,9 +164,9 @@ pub(crate) enum ChangeReason {
     RemoveDeadVoters,
     /// The cluster has more voters than the policy allows.
     RemoveExtraVoters,
-    /// A learner replaces a healthy voter, on the way to a majority with data directories.
-    RestoreDiskMajority,
-    /// The same on the way to a quorum that outlasts each zone. Or the voters shrink for that.
+    /// A learner replaces a healthy voter, on the way to a majority of durable voters.
+    RestoreDurableMajority,
+    /// A learner replaces a healthy voter, or the voters shrink, on the way to a quorum that outlasts each zone.
     SpreadOverZones,
     /// A learner has been silent for too long.
     RemoveLostLearner,
@@ -172,7 +187,7 @@ impl fmt::Display for ChangeReason {
                 "voters were silent for too long; the others tolerate more failures without them"
             }
             Self::RemoveExtraVoters => "the cluster has more voters than the setting voters_max",
-            Self::RestoreDiskMajority => {
+            Self::RestoreDurableMajority => {
                 "most voters need data directories, so that the cluster survives a power cut"
             }
             Self::SpreadOverZones => "one zone has so many votes that its loss would stop the cluster",
@@ -281,8 +296,8 @@ impl ClusterView<'_> {
         self.members.get(node).map(|member| member.kind)
     }
 
-    fn has_disk(&self, node: &NodeId) -> bool {
-        self.kind(node) == Some(MemberKind::OnDisk)
+    fn is_durable(&self, node: &NodeId) -> bool {
+        self.kind(node) == Some(MemberKind::Durable)
     }
 
     fn is_living_founder(&self, node: &NodeId) -> bool {
@@ -311,14 +326,14 @@ impl ClusterView<'_> {
         self.count_reachable(voters).saturating_sub(voters.len() / 2 + 1)
     }
 
-    /// The change of voters, if it costs neither the quorum nor the disks' majority. Every automatic change comes from here.
+    /// The change of voters, if it costs neither the quorum nor the durable majority. Every automatic change comes from here.
     fn change_voters(
         &self,
         promote: BTreeSet<NodeId>,
         demote: BTreeSet<NodeId>,
         reason: ChangeReason,
     ) -> Option<MembershipChange> {
-        if self.breaks_disk_rule(&promote, &demote, reason) {
+        if self.breaks_durable_majority(&promote, &demote, reason) {
             return None;
         }
         self.change_with_both_quorums(promote, demote, reason)
@@ -350,9 +365,10 @@ impl ClusterView<'_> {
     }
 
     fn replace_dead_voter(&self) -> Option<MembershipChange> {
-        // A voter that has said goodbye needs no time to count as dead. With a fixed list, a disk says that at each restart.
+        // A voter that has announced its stop (`manager/stops.rs`) needs no time to count as dead. The exception is a
+        // durable agent with a fixed list, which announces each restart in that way.
         let has_stopped = |(node, member): &(&NodeId, &MemberView)| {
-            let may_be_restarting = self.policy.has_fixed_list && self.has_disk(node);
+            let may_be_restarting = self.policy.has_fixed_list && self.is_durable(node);
             member.is_voter && !member.may_vote && !self.is_reachable(node) && !may_be_restarting
         };
         let stopped = self.members.iter().filter(has_stopped).map(|(node, _)| *node);
@@ -386,7 +402,7 @@ impl ClusterView<'_> {
             return false;
         }
 
-        // Its agent is back as a new member, which takes the vote as soon as it has caught up.
+        // The voter's agent is back as a new member, which takes the vote as soon as it has caught up.
         if self.awaits_successor(voter) {
             return false;
         }
@@ -397,9 +413,9 @@ impl ClusterView<'_> {
     /// For how long a silent voter keeps its vote from this learner.
     fn patience(&self, voter: &NodeId, learner: &NodeId) -> Duration {
         // A restart must neither move a vote into memory, nor cost a founder in memory its vote.
-        let stays_on_disk = self.has_disk(voter) && self.has_disk(learner);
-        injected!(FounderLosesVote => let stays_on_disk = true);
-        if self.policy.has_fixed_list && !stays_on_disk {
+        let stays_durable = self.is_durable(voter) && self.is_durable(learner);
+        injected!(FounderLosesVote => let stays_durable = true);
+        if self.policy.has_fixed_list && !stays_durable {
             return self.policy.dead_after;
         }
 
@@ -438,7 +454,7 @@ impl ClusterView<'_> {
             self.best_learners(voters).into_iter().filter(|learner| !namesakes.contains(learner))
         };
 
-        // The disks need at most one of two new votes, so the first choice is free.
+        // The durable majority needs at most one of two new votes, so the first choice is free.
         let first: BTreeSet<NodeId> = learners_for(&voters).take(count - 1).collect();
         learners_for(&(&voters | &first))
             .map(|last| &first | &[last].into())
@@ -463,7 +479,7 @@ impl ClusterView<'_> {
         let replaced = learners().find(|(node, member)| member.is_replaced && !self.is_reachable(node));
         let lost = || {
             learners().find(|(node, _)| {
-                self.silence(node) >= self.policy.forget_after && !self.is_among_last_disks(node)
+                self.silence(node) >= self.policy.forget_after && !self.is_among_last_durable(node)
             })
         };
         replaced

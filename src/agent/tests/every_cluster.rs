@@ -73,7 +73,7 @@ impl Cluster {
         let is_in = |set: Set| set & 1 << index != 0;
         MemberView {
             is_voter: is_in(self.voters),
-            kind: if is_in(self.disks) { MemberKind::OnDisk } else { MemberKind::InMemory },
+            kind: if is_in(self.disks) { MemberKind::Durable } else { MemberKind::InMemory },
             zone: ZONES[self.zones.into_iter().take_while(|zone| !is_in(*zone)).count()].to_owned(),
             may_vote: true,
             is_unlisted: false,

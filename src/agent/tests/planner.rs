@@ -42,7 +42,7 @@ fn nodes(ids: &[u64]) -> BTreeSet<NodeId> {
 fn silent(is_voter: bool, seconds: u64) -> MemberView {
     MemberView {
         is_voter,
-        kind: MemberKind::OnDisk,
+        kind: MemberKind::Durable,
         may_vote: true,
         zone: String::new(),
         is_unlisted: false,
@@ -73,7 +73,7 @@ fn members(drawn: &str) -> BTreeMap<NodeId, MemberView> {
 }
 
 fn view<'a>(members: &'a BTreeMap<NodeId, MemberView>, policy: &'a MembershipPolicy) -> ClusterView<'a> {
-    let has_memory = members.values().any(|member| member.kind != MemberKind::OnDisk);
+    let has_memory = members.values().any(|member| member.kind != MemberKind::Durable);
     ClusterView { policy, now: NOW, leader: node(1), members, has_memory }
 }
 

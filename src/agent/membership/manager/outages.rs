@@ -1,7 +1,25 @@
-//! [`Outages`]: tells a member with a flapping link from one that has gone to sleep, and from one that is back for good.
-//! Pure: `now` is a parameter.
+//! What the leader remembers of past outages, so that a lasting fault doesn't move votes for ever (rule L11). Pure:
+//! `now` is a parameter.
 //!
-//! The record outlasts terms and gaps in the leader's observation, because the faults that make members flap cause those, too.
+//! [`Outages`] tells a member with a flapping link from one that has gone to sleep, and from one that is back for good.
+//! [`TakenVotes`] slows the return of votes to a zone that fails again and again.
+//!
+//! The record outlasts terms and gaps in the leader's observation, because the faults that make members flap cause
+//! those, too.
+//!
+//! # A zone that keeps failing
+//!
+//! The voters a, b and c are in three zones, and the learner d is in the zone of a. When the zone of c fails, d takes
+//! the vote of c. When c is back, it takes a vote from the healthy a or d, so that the votes are spread again. Without
+//! a brake, each outage would cost these two changes.
+//!
+//! So a learner replaces a healthy voter only when it is *proven*: it has answered without a break for some time. That
+//! time is `dead_after` at first, and doubles for a zone with each return that takes such a vote. Say that `dead_after`
+//! is 6 s, and that c runs for 11 s between its outages. After the first outage, c gets its vote back. From then on it
+//! would need 12 s, so a, b and d keep the votes.
+//!
+//! The time grows to at most [`STEADY_AFTER`], or stays at a longer `dead_after`. The replacement of a silent voter
+//! never waits for that time.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -9,7 +27,8 @@ use crate::{agent::membership::planner::MembershipPolicy, types::Moment};
 
 /// A member flaps from this many brief outages on. A single one may be a restart.
 const FLAPPING_OUTAGES: u32 = 2;
-/// A member is steady again after this time without a brief outage.
+/// Outages are forgotten after this time: those of a member if it has had no brief outage, and those of a zone if none
+/// of its members has returned or has replaced a healthy voter.
 const STEADY_AFTER: Duration = Duration::from_secs(10 * 60);
 
 /// The outages of one member.
@@ -31,10 +50,12 @@ pub(super) struct Outages {
 pub(super) struct TakenVotes(BTreeMap<String, ZoneRecord>);
 
 struct ZoneRecord {
-    /// The votes that learners take without an outage in between are one round.
-    rounds: u32,
-    last_round: Moment,
-    /// When a member of the zone last became reachable.
+    /// How often the time for a proof has doubled. Learners that return together double it once, however many votes
+    /// they take.
+    doublings: u32,
+    /// When `doublings` last grew.
+    last_doubling: Moment,
+    /// When a member of the zone last became reachable, or replaced a healthy voter.
     last_return: Moment,
 }
 
@@ -42,13 +63,17 @@ impl TakenVotes {
     /// Notes that a learner replaces a healthy voter.
     pub(super) fn add(&mut self, zone: &str, learner: &Outages, now: Moment) {
         let since = learner.reachable_since.unwrap_or(now);
-        let rounds = self.rounds_before(zone, since).saturating_add(1);
+        let doublings = self.doublings_before(zone, since).saturating_add(1);
 
-        // A steady member must not hide the return of its neighbour.
-        let last_round = self.0.get(zone).filter(|it| it.rounds == rounds).map_or(now, |it| it.last_round);
-        self.0.insert(zone.to_owned(), ZoneRecord { rounds, last_round, last_return: now });
+        // A vote that doubles nothing leaves `last_doubling` as it is. Say that the time doubles at 30 s, y returns at
+        // 40 s, and x, which never was away, takes a vote at 100 s. If that moved `last_doubling`, the return of y
+        // would seem to be counted already.
+        let last_doubling =
+            self.0.get(zone).filter(|it| it.doublings == doublings).map_or(now, |it| it.last_doubling);
+        self.0.insert(zone.to_owned(), ZoneRecord { doublings, last_doubling, last_return: now });
     }
 
+    /// Notes the last return of a member, which keeps the record of its zone from being forgotten.
     pub(super) fn note_member(&mut self, zone: &str, member: &Outages) {
         if let (Some(record), Some(since)) = (self.0.get_mut(zone), member.reachable_since) {
             record.last_return = record.last_return.max(since);
@@ -59,17 +84,20 @@ impl TakenVotes {
         self.0.retain(|_, record| now.since(record.last_return) < STEADY_AFTER);
     }
 
-    fn rounds_before(&self, zone: &str, moment: Moment) -> u32 {
-        self.0.get(zone).map_or(0, |record| record.rounds - u32::from(moment < record.last_round))
+    /// The doublings that apply to a learner that has been reachable since `moment`. The last doubling doesn't apply if
+    /// it came after that moment: the learner has had no outage since, and must not wait longer because a neighbour got
+    /// its vote first.
+    fn doublings_before(&self, zone: &str, moment: Moment) -> u32 {
+        self.0.get(zone).map_or(0, |record| record.doublings - u32::from(moment < record.last_doubling))
     }
 
     /// For how long this learner must have answered to replace a healthy voter.
     pub(super) fn wait_of(&self, policy: &MembershipPolicy, zone: &str, learner: &Outages) -> Duration {
-        // A zone that fails once a minute would lose a vote and take it back for ever (rule L11). So the time doubles with each round.
-        let rounds = learner.reachable_since.map_or(0, |since| self.rounds_before(zone, since));
+        // A zone that fails once a minute would otherwise lose a vote and take it back for ever (rule L11).
+        let doublings = learner.reachable_since.map_or(0, |since| self.doublings_before(zone, since));
         policy
             .dead_after
-            .saturating_mul(2_u32.saturating_pow(rounds))
+            .saturating_mul(2_u32.saturating_pow(doublings))
             .min(STEADY_AFTER.max(policy.dead_after))
     }
 }
@@ -92,7 +120,8 @@ impl Outages {
             self.count = 0;
         }
 
-        // An outage begins to count when it could cost a vote, and ends when the member is reachable. A long one was sleep.
+        // An outage begins to count when it could cost a vote, and ends when the member is reachable. A long outage is
+        // no sign of a flapping link: the machine was probably asleep or off.
         let silence = now.since(last_heard);
         if silence >= policy.replace_after {
             self.began.get_or_insert(last_heard);

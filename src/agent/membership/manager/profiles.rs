@@ -43,7 +43,7 @@ impl MembershipManager {
 
     pub(super) fn kind_of(&self, node: NodeId, member: &Member) -> MemberKind {
         if !member.in_memory {
-            MemberKind::OnDisk
+            MemberKind::Durable
         } else if self.profile_of(node).is_none_or(|profile| profile.is_founder) {
             MemberKind::FounderInMemory
         } else {

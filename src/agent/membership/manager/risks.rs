@@ -42,11 +42,12 @@ impl MembershipManager {
             && let Ok(view) = self.view()
         {
             let cluster = view.cluster_view(self);
-            let awaited = view.membership.members.iter().filter(|(node, _)| cluster.is_awaited_disk(node));
-            health.warnings.extend(awaited.map(|(_, seat)| describe_awaited_disk(seat)));
+            let awaited =
+                view.membership.members.iter().filter(|(node, _)| cluster.is_awaited_durable_agent(node));
+            health.warnings.extend(awaited.map(|(_, seat)| describe_awaited_durable_agent(seat)));
 
             // Otherwise operators would wait for voters that no further agent in memory can add.
-            if let Some(allowed) = cluster.voters_max_for_disks()
+            if let Some(allowed) = cluster.voters_max_for_durable_majority()
                 && let Some(expected) = self.settings.expected_voters().filter(|expected| allowed < *expected)
             {
                 health.expected_voters = Some(allowed);
@@ -131,7 +132,7 @@ impl MembershipManager {
     }
 }
 
-fn describe_awaited_disk(Seat { member, is_voter }: &Seat) -> String {
+fn describe_awaited_durable_agent(Seat { member, is_voter }: &Seat) -> String {
     let state = match (is_voter, member.learner_only) {
         (true, true) => "has stopped, and keeps its vote",
         (true, false) => "is unreachable, and keeps its vote",

@@ -4,15 +4,33 @@
 //! first serves all others that have asked: otherwise leadership could pass from one stopping member to the next, and none would
 //! get its answer.
 //!
-//! A stop keeps the number of voters odd; with a data directory, only down to `voters_min`. Two voters survive no crash, and one
-//! voter with a learner survives the crash of the learner. A member in memory is removed, unless it is on standby, which it says
-//! with a `voters_min` above zero.
+//! # The request to step down
 //!
-//! Learners in memory that stop together are removed in one log entry, because each entry goes to all members.
+//! The request has one number, `voters_min`. Besides a minimum, that number encodes what the member wants:
 //!
-//! A voter with a data directory keeps its vote if nobody can take it, or if the disks need it for their majority. Then the membership
-//! notes that it wants none, so every later leader gives the vote to the next learner that may take it. When the member starts again,
-//! it registers as before.
+//! | member | `voters_min` | what the leader does |
+//! | --- | --- | --- |
+//! | in memory | 0 | removes the member, which never returns under its node id |
+//! | in memory | above 0 | makes the member a learner, which goes on running (standby) |
+//! | durable | [`ONLY_GOODBYE`] | leaves the member its vote, and notes its goodbye |
+//! | durable | any other | makes the member a learner, unless fewer voters than that would remain |
+//!
+//! `planner/departures.rs` chooses the change, which may take a second vote to keep the number of voters odd. Learners
+//! in memory that stop together are removed in one log entry, because each entry goes to all members.
+//!
+//! # A goodbye
+//!
+//! A durable voter keeps its vote if nobody can take it, or if the durable majority needs it. The membership then
+//! records that the voter has stopped on purpose: its *goodbye*. The record is the flag `learner_only` on a member that
+//! still votes, and reads as "wants no vote". So every later leader gives the vote to the next learner that may take
+//! it. When the member starts again, it registers with its own setting, which ends the goodbye.
+//!
+//! # A late request
+//!
+//! A request can outlive its process. For example, d asks to step down, loses power, starts again and is ready before
+//! the request arrives. The leader must not take the vote of the healthy d. So each start of a member registers a
+//! higher start number, and the request carries the number of its own start. **A request to step down has no effect on
+//! a later start.**
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -27,7 +45,8 @@ use crate::{
     types::{Moment, NodeId, limits::MEMBERS_MAX, map_of},
 };
 
-/// The `voters_min` of a voter that only announces its stop, and hands no vote over. No cluster has so many voters.
+/// The `voters_min` of a voter that only announces its stop, and hands no vote over. No cluster has so many voters, so
+/// the value is no real minimum.
 pub(crate) const ONLY_GOODBYE: usize = MEMBERS_MAX + 1;
 
 /// A new leader has connected to a learner, and has compared their logs, within this many commits.
@@ -35,10 +54,10 @@ const CONTACT_COMMITS: u32 = 8;
 /// A member that stops asks again within this many commits.
 const RETRY_COMMITS: u32 = 4;
 
-/// A member that has asked to go. It gets neither a vote nor leadership.
+/// A member that has asked to go, and so gets neither a vote nor leadership.
 pub(super) struct Stopping {
     asked_at: Moment,
-    /// From its request to step down. `None` if it has asked to leave.
+    /// From the request to step down. `None` if the member has asked to leave.
     voters_min: Option<usize>,
     /// The start of the member that stops. Each restart registers a higher number, at this leader or at another.
     start_number: u64,
@@ -47,9 +66,9 @@ pub(super) struct Stopping {
 /// What a leader that stops has achieved.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Handover {
-    /// It has made a step, and must go on.
+    /// The leader has made a step, and must go on.
     Continues,
-    /// It keeps its vote, because nobody can take it.
+    /// The leader keeps its vote, because nobody can take it.
     KeepsVote,
 }
 
@@ -145,6 +164,7 @@ impl MembershipManager {
         self.run_change(|manager, view| async move { manager.note_goodbye(&view, manager.node).await }).await
     }
 
+    /// Sets `learner_only` on a voter that stops and keeps its vote.
     async fn note_goodbye(&self, view: &MembershipView, node: NodeId) -> Result<(), RequestError> {
         match view.membership.members.get(&node) {
             Some(Seat { member, is_voter: true }) if !member.learner_only => {
@@ -155,6 +175,7 @@ impl MembershipManager {
         }
     }
 
+    /// The change for a request to step down, by the table in the module's documentation.
     fn change_for_stop(
         &self,
         view: &MembershipView,
@@ -187,7 +208,8 @@ impl MembershipManager {
         ending.map(|(node, _)| *node).filter(is_learner_in_memory).collect()
     }
 
-    /// Makes one step towards another leader, because this one stops. At least `voters_min` voters must remain without it.
+    /// Makes one step towards another leader, because this one stops. At least `voters_min` voters must remain without
+    /// it. For a durable leader, 0 means that it leaves the cluster for good.
     pub(crate) async fn hand_over(self: &Arc<Self>, voters_min: usize) -> Result<Handover, RequestError> {
         let (sender, result) = oneshot::channel();
         self.run_change(move |manager, view| async move {

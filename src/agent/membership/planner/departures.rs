@@ -1,4 +1,15 @@
 //! The changes for a member that stops, leaves or is removed.
+//!
+//! A learner takes the vote of such a member if one can. Otherwise the voters shrink, and an even number of them is a
+//! risk: two voters need both for a quorum, while one voter with a learner survives the crash of the learner. So a
+//! second voter may become a learner in the same change.
+//!
+//! For example, a, b and c vote, and a leads. c crashes, and a moment later b is shut down. If only b lost its vote, a
+//! and the dead c would be left, without a quorum. So one change takes the votes of b and c. b still runs, so a and b
+//! can commit that change, and a goes on as the only voter.
+//!
+//! **Invariant: a majority of the old voters and a majority of the new voters are reachable.** If no change meets that,
+//! the member keeps its vote.
 
 use std::collections::BTreeSet;
 
@@ -15,26 +26,29 @@ impl ClusterView<'_> {
             return Some(remove_learner(node, ChangeReason::Requested));
         }
 
-        // A disk that leaves no longer counts, so it may take the disks' majority along if there is no other way.
+        // A durable agent that leaves for good ends its part in the durable majority anyway. So the change may cost
+        // that majority if there is no other way.
         let change =
             self.without_voter(node, voters_min).or_else(|| self.ways_without(node, voters_min).next())?;
         Some(MembershipChange { remove: [node].into(), ..change })
     }
 
-    /// The same for a member in memory that stops. An odd number of voters always remains: they tolerate no fewer failures
-    /// than one more, and the crash of the new learner costs nothing.
+    /// The change that removes a member in memory that stops. No minimum of voters applies, so the voters never shrink
+    /// to an even number.
     pub(crate) fn stop_in_memory(&self, node: NodeId) -> Option<MembershipChange> {
         self.removal_of(node, 0)
     }
 
-    /// The same for a voter in memory that goes on as a learner.
+    /// The change that makes a voter in memory a learner, for standby. No minimum of voters applies.
     pub(crate) fn standby_in_memory(&self, node: NodeId) -> Option<MembershipChange> {
         self.without_voter(node, 0)
     }
 
-    /// The change for a voter with a data directory that stops, and may return: it becomes a learner, and another voter may as
-    /// well, as in a [removal](Self::removal_of). `None` if it keeps its vote, because no learner can take it, and fewer
-    /// than `voters_min` would remain; or because the disks need it for their majority.
+    /// The change for a durable voter that stops, and may return: it becomes a learner, and another voter may as well,
+    /// as in a [removal](Self::removal_of).
+    ///
+    /// `None` if the member keeps its vote: no learner can take it, and fewer than `voters_min` would remain; or the
+    /// durable majority needs the vote; or a running founder in memory would lose its vote as well.
     pub(crate) fn stop_with_data(&self, node: NodeId, voters_min: usize) -> Option<MembershipChange> {
         let change = self.without_voter(node, voters_min)?;
         if change.demote.iter().any(|voter| *voter != node && self.is_living_founder(voter)) {
@@ -51,7 +65,16 @@ impl ClusterView<'_> {
             .find_map(|way| self.change_voters(way.promote, way.demote, way.reason))
     }
 
-    /// The changes that take the vote of this follower and keep the quorum, the best first.
+    /// The changes that take the vote of this follower and keep the quorum, the best first. `others` are the voters
+    /// without the follower.
+    ///
+    /// | a learner can vote | number of `others` | changes |
+    /// | --- | --- | --- |
+    /// | yes | even | a learner takes the vote |
+    /// | yes | odd | a learner takes the vote; or else only the follower loses its vote |
+    /// | no | odd | only the follower loses its vote |
+    /// | no | even, above `voters_min` | a second voter loses its vote too, an unreachable one first |
+    /// | no | even, at most `voters_min` | only the follower loses its vote; a second voter too if `others` have no quorum |
     fn ways_without(&self, node: NodeId, voters_min: usize) -> impl Iterator<Item = MembershipChange> + '_ {
         let others = self.voters_after(&BTreeSet::new(), &[node].into());
         let learners = self.best_learners(&others);
@@ -64,7 +87,7 @@ impl ClusterView<'_> {
             ways.push((BTreeSet::new(), [node].into()));
         }
 
-        // Even then, an unreachable voter goes too if the others would have no quorum with it.
+        // The quorum goes before the minimum: an unreachable voter loses its vote too if the others have no quorum.
         if learners.is_empty() && (takes_second_vote || !self.has_quorum(&others)) {
             let mut followers = self.followers();
             followers.retain(|voter| *voter != node);
@@ -96,7 +119,7 @@ impl ClusterView<'_> {
     /// Whether [`add_successor`](Self::add_successor) has a change, at the latest when all learners have caught up.
     pub(crate) fn may_get_successor(&self, is_leaving: bool) -> bool {
         let is_allowed = |learner: NodeId| {
-            !self.breaks_disk_rule(&[learner].into(), &BTreeSet::new(), ChangeReason::Requested)
+            !self.breaks_durable_majority(&[learner].into(), &BTreeSet::new(), ChangeReason::Requested)
         };
         self.staying(false).any(|learner| is_leaving || is_allowed(learner))
     }

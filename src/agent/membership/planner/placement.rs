@@ -1,18 +1,19 @@
 //! Puts the votes where they survive. There are two goals, and the first goes before the second:
 //!
-//! 1. Most voters have data directories.
+//! 1. Most voters are durable (`durable_majority.rs`).
 //! 2. No zone has so many votes that its loss ends the quorum.
 //!
 //! One [`Rank`] of sets of voters decides whom to promote and whom to demote. The voters don't grow out of the second goal, and
 //! they shrink if only fewer of them can reach it.
 //!
 //! A healthy voter is replaced only on the way to a *target*: a set of as many voters that reaches a goal which the present ones miss.
-//! So with one or two zones, no vote moves for their sake. No other target with as many disks keeps more of the present voters, and each
-//! step adds one of its members, so the steps end. A learner must have answered throughout `dead_after`, and for longer each time that
-//! its zone fails again (`manager/outages.rs`, rule L11).
+//! So with one or two zones, no vote moves for their sake. No other target with as many durable agents keeps more of
+//! the present voters, and each step adds one of its members, so the steps end. The learner must be *proven*: it has
+//! answered throughout `dead_after`, and for longer each time that its zone fails again (`manager/outages.rs`, rule
+//! L11).
 //!
-//! Rejected: only steps that improve the rank. If a crowded zone has all disks that vote, a disk in a second zone may have to replace
-//! its neighbour in memory, before a third zone can get a vote.
+//! Rejected: only steps that improve the rank. If a crowded zone has all durable voters, a durable agent in a second
+//! zone may have to replace its neighbour in memory, before a third zone can get a vote.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +23,8 @@ use crate::types::{NodeId, sort_by_key};
 /// How badly a set of voters is placed. The fields count in their order.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
-    missing_disks: usize,
+    /// How many more voters would have to be durable for the first goal.
+    missing_durable: usize,
     /// The votes that would have to move to other zones for the second goal.
     excess_votes: usize,
     in_memory: usize,
@@ -53,12 +55,16 @@ fn subsets(members: &[NodeId], count: usize) -> Vec<BTreeSet<NodeId>> {
 
 impl ClusterView<'_> {
     fn rank(&self, voters: &BTreeSet<NodeId>) -> Rank {
-        let mut rank =
-            Rank { missing_disks: self.missing_disks(voters), excess_votes: 0, in_memory: 0, neighbours: 0 };
+        let mut rank = Rank {
+            missing_durable: self.missing_durable(voters),
+            excess_votes: 0,
+            in_memory: 0,
+            neighbours: 0,
+        };
         for voter in voters {
             let earlier_neighbours = self.count_in_zone_of(voter, voters.range(..voter));
             rank.excess_votes += usize::from(earlier_neighbours >= zone_votes_max(voters.len()));
-            rank.in_memory += usize::from(!self.has_disk(voter));
+            rank.in_memory += usize::from(!self.is_durable(voter));
             rank.neighbours += earlier_neighbours;
         }
         rank
@@ -80,12 +86,12 @@ impl ClusterView<'_> {
         let after = self.rank(&(voters | promote));
         let is_needed = voters.len() + promote.len() <= self.policy.voters_wanted
             || promote.iter().any(|learner| self.is_living_founder(learner))
-            || before.missing_disks > 0 && after.missing_disks == 0;
+            || before.missing_durable > 0 && after.missing_durable == 0;
 
         before.excess_votes == 0 && after.excess_votes > 0 && !is_needed
     }
 
-    /// The learners that can join these voters: the steady ones first, then by rank, then by id.
+    /// The learners that can join these voters: those that don't flap first, then by rank, then by id.
     pub(super) fn best_learners(&self, voters: &BTreeSet<NodeId>) -> Vec<NodeId> {
         let mut ranked = BTreeSet::new();
         for learner in self.candidates().filter(|learner| !voters.contains(learner)) {
@@ -136,11 +142,11 @@ impl ClusterView<'_> {
 
         steps.into_iter().min_by_key(|step| {
             let rank = self.rank(&self.voters_after(&step.promote, &step.demote));
-            // A larger minority on disks would survive no power cut either.
-            let missing_disks =
-                if reason == ChangeReason::RestoreDiskMajority { rank.missing_disks } else { 0 };
+            // A larger minority of durable voters would survive no power cut either.
+            let missing_durable =
+                if reason == ChangeReason::RestoreDurableMajority { rank.missing_durable } else { 0 };
             (
-                missing_disks,
+                missing_durable,
                 rank.excess_votes,
                 self.count_reachable(&step.demote),
                 step.demote.contains(&self.leader),
@@ -150,22 +156,23 @@ impl ClusterView<'_> {
 
     fn target(&self, voters: &BTreeSet<NodeId>) -> Option<(BTreeSet<NodeId>, ChangeReason)> {
         let rank = self.rank(voters);
-        let lacks_disks = rank.missing_disks > 0 && self.candidates().any(|learner| self.has_disk(&learner));
-        if !lacks_disks && rank.excess_votes == 0 {
+        let lacks_durable =
+            rank.missing_durable > 0 && self.candidates().any(|learner| self.is_durable(&learner));
+        if !lacks_durable && rank.excess_votes == 0 {
             return None;
         }
 
-        let has_disk_majority = |target: &BTreeSet<NodeId>| self.missing_disks(target) == 0;
-        let spread = self.voters_with_most_disks(voters, voters.len(), zone_votes_max(voters.len()));
-        if lacks_disks {
-            let anywhere = self.voters_with_most_disks(voters, voters.len(), voters.len());
-            if let Some(target) = spread.clone().into_iter().chain(anywhere).find(has_disk_majority) {
-                return Some((target, ChangeReason::RestoreDiskMajority));
+        let has_durable_majority = |target: &BTreeSet<NodeId>| self.missing_durable(target) == 0;
+        let spread = self.most_durable_voters(voters, voters.len(), zone_votes_max(voters.len()));
+        if lacks_durable {
+            let anywhere = self.most_durable_voters(voters, voters.len(), voters.len());
+            if let Some(target) = spread.clone().into_iter().chain(anywhere).find(has_durable_majority) {
+                return Some((target, ChangeReason::RestoreDurableMajority));
             }
         }
 
         let spread = spread?;
-        if rank.excess_votes == 0 || has_disk_majority(voters) && !has_disk_majority(&spread) {
+        if rank.excess_votes == 0 || has_durable_majority(voters) && !has_durable_majority(&spread) {
             return None;
         }
         Some((spread, ChangeReason::SpreadOverZones))
@@ -180,7 +187,7 @@ impl ClusterView<'_> {
 
         // A member that is new or away may soon allow the spread without fewer voters.
         let mut eligible = self.members.iter().filter(|(_, member)| member.is_voter || member.may_vote);
-        if !eligible.all(|(node, _)| self.is_steady(node)) {
+        if !eligible.all(|(node, _)| self.is_proven_for_vote(node)) {
             return None;
         }
 
@@ -188,11 +195,11 @@ impl ClusterView<'_> {
             count + 2 > self.policy.voters_wanted && self.policy.voters_min.is_none_or(|min| *count >= min)
         };
         (3..voters.len()).step_by(2).rev().filter(is_enough).find_map(|count| {
-            let spread = self.voters_with_most_disks(&voters, count, zone_votes_max(count))?;
+            let spread = self.most_durable_voters(&voters, count, zone_votes_max(count))?;
 
             // The first goal would undo such a spread.
-            let anywhere = self.voters_with_most_disks(&voters, count, count)?;
-            if self.missing_disks(&spread) > 0 && self.missing_disks(&anywhere) == 0 {
+            let anywhere = self.most_durable_voters(&voters, count, count)?;
+            if self.missing_durable(&spread) > 0 && self.missing_durable(&anywhere) == 0 {
                 return None;
             }
 
@@ -204,14 +211,15 @@ impl ClusterView<'_> {
         })
     }
 
-    fn is_steady(&self, node: &NodeId) -> bool {
+    /// Whether this member may vote and is reachable, and either leads or is proven and caught up.
+    fn is_proven_for_vote(&self, node: &NodeId) -> bool {
         let is_proven = self.members.get(node).is_some_and(|member| member.is_proven && member.caught_up);
         self.may_vote(node) && self.is_reachable(node) && (is_proven || *node == self.leader)
     }
 
     /// Chooses `count` members from these voters and the proven learners, with at most `per_zone` in each zone. `None` if that is
     /// impossible. With only such limits, the greedy choice is the best one.
-    fn voters_with_most_disks(
+    fn most_durable_voters(
         &self,
         voters: &BTreeSet<NodeId>,
         count: usize,
@@ -227,7 +235,7 @@ impl ClusterView<'_> {
             let is_fit = self.is_reachable(node) && self.may_vote(node) && !self.is_flapping(node);
             (
                 !must_stay(node),
-                !self.counts_as_disk(node),
+                !self.counts_as_durable(node),
                 !voters.contains(node),
                 !is_fit,
                 *node != self.leader,

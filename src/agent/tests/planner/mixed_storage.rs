@@ -15,7 +15,7 @@ fn with_kinds(mut members: BTreeMap<NodeId, MemberView>, kinds: &str) -> BTreeMa
         member.kind = match letter {
             'm' => MemberKind::InMemory,
             'f' => MemberKind::FounderInMemory,
-            _ => MemberKind::OnDisk,
+            _ => MemberKind::Durable,
         };
     }
     members
@@ -140,8 +140,12 @@ fn voters_outgrow_only_fewer_than_three_disks() {
     for (kinds, grows) in [("ddmmmd", false), ("ddmmmx", true), ("ddmmmm", true)] {
         let members = with_kinds(members("vvvooO"), kinds);
         assert_eq!(next_change_of(&members, &POLICY).is_some(), grows, "{kinds}");
-        assert_eq!(view(&members, &POLICY).is_awaited_disk(&node(6)), !grows, "{kinds}");
-        assert_eq!(view(&members, &POLICY).voters_max_for_disks(), (!grows).then_some(5), "{kinds}");
+        assert_eq!(view(&members, &POLICY).is_awaited_durable_agent(&node(6)), !grows, "{kinds}");
+        assert_eq!(
+            view(&members, &POLICY).voters_max_for_durable_majority(),
+            (!grows).then_some(5),
+            "{kinds}"
+        );
     }
 }
 
@@ -267,7 +271,7 @@ proptest! {
         let mut reasons = Vec::new();
 
         while let Some(change) = (ClusterView { leader, ..view(&members, &policy) }).next_change() {
-            if matches!(change.reason, ChangeReason::RestoreDiskMajority | ChangeReason::SpreadOverZones) {
+            if matches!(change.reason, ChangeReason::RestoreDurableMajority | ChangeReason::SpreadOverZones) {
                 prop_assert!(change.demote.iter().all(|voter| members[voter].kind != MemberKind::FounderInMemory));
             }
             if change.demote.contains(&leader) {
@@ -281,9 +285,9 @@ proptest! {
             prop_assert!(reasons.len() < 30, "the planner does not converge");
         }
 
-        if reasons.last() == Some(&ChangeReason::RestoreDiskMajority) {
+        if reasons.last() == Some(&ChangeReason::RestoreDurableMajority) {
             let voters = voters(&members);
-            let on_disks = voters.iter().filter(|voter| members[voter].kind == MemberKind::OnDisk).count();
+            let on_disks = voters.iter().filter(|voter| members[voter].kind == MemberKind::Durable).count();
             prop_assert_eq!(on_disks, voters.len() / 2 + 1);
         }
     }

@@ -49,14 +49,18 @@ use crate::{
 
 /// The pause after a late answer, and after a commit notification (`pipeline.rs`).
 const PAUSE: Duration = Duration::from_millis(5);
-/// Pause per learner in the cluster: 2,000 messages a second to up to 50 of them.
+/// Pause per learner in the cluster: all of them together get 2,000 messages with entries a second.
 const PAUSE_PER_LEARNER: Duration = Duration::from_micros(500);
+/// With this many learners, the pause may last one heartbeat. After a longer one, a learner would look late, and get probes.
+const LEARNERS_FOR_LONGEST_PAUSE: u32 = 200;
 /// With more learners than this, their heartbeats are [spaced](Pacer::heartbeat_spacing).
 const UNSPACED_LEARNERS_MAX: u32 = 4;
 
 /// The shortest pause after the answer of a learner. Nothing ends it sooner.
 fn learner_pause(learners: u32, heartbeat: Duration) -> Duration {
-    PAUSE_PER_LEARNER.saturating_mul(learners).min(heartbeat / 4)
+    let share_of_heartbeat = (heartbeat / LEARNERS_FOR_LONGEST_PAUSE).saturating_mul(learners);
+    let longest = share_of_heartbeat.clamp(heartbeat / 4, heartbeat);
+    PAUSE_PER_LEARNER.saturating_mul(learners).min(longest)
 }
 
 /// Creates a [`Pacer`] for each follower.
@@ -239,11 +243,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_pause_grows_with_the_learners_up_to_a_quarter_heartbeat() {
-        let beat = Duration::from_millis(100);
-        assert_eq!(learner_pause(0, beat), Duration::ZERO);
-        assert_eq!(learner_pause(2, beat), Duration::from_millis(1));
-        assert_eq!(learner_pause(50, beat), Duration::from_millis(25));
-        assert_eq!(learner_pause(u32::MAX, beat), Duration::from_millis(25));
+    fn the_pause_grows_with_the_learners_up_to_one_heartbeat() {
+        let ms = Duration::from_millis;
+        for (learners, default, with_short_heartbeat) in
+            [(0, 0, 0), (2, 1, 1), (50, 25, 5), (100, 50, 10), (200, 100, 20), (u32::MAX, 100, 20)]
+        {
+            assert_eq!(learner_pause(learners, ms(100)), ms(default));
+            assert_eq!(learner_pause(learners, ms(20)), ms(with_short_heartbeat));
+        }
     }
 }

@@ -11,6 +11,13 @@ use super::{
 };
 use crate::types::{Moment, NodeId};
 
+/// The time for each handshake of a new leader. One with TLS takes a few milliseconds, so this allows for a much slower machine.
+const TIME_PER_HANDSHAKE: Duration = Duration::from_millis(50);
+/// This many handshakes fit into the election timeouts.
+const HANDSHAKES_IN_ELECTION: usize = 16;
+/// The allowance delays the replacement of a lost cluster. After a longer one, leases with the default ttl would be lost anyway.
+const CONNECT_ALLOWANCE_MAX: Duration = Duration::from_secs(5);
+
 impl Consensus {
     /// Calls `f` with the machine for elections, the time, and the present term and voters. `f` must be quick, and lock nothing:
     /// openraft's metrics are locked meanwhile.
@@ -47,6 +54,27 @@ impl Consensus {
             let acknowledged = is_leader.then(|| elections.peers.quorum_age(now, term, voters)).flatten();
             acknowledged.into_iter().chain(heard).min().unwrap_or(Duration::MAX)
         })
+    }
+
+    /// The time in which a new leader connects to all members of a large cluster. Zero in a small one.
+    ///
+    /// Until then, silence between the leader and a learner is no reason to call anybody. If hundreds of agents did, their
+    /// handshakes would delay those of the leader, and so make more agents call.
+    fn connect_allowance(&self) -> Duration {
+        let handshakes = self.count_members().saturating_sub(HANDSHAKES_IN_ELECTION);
+        let time = TIME_PER_HANDSHAKE.saturating_mul(u32::try_from(handshakes).unwrap_or(u32::MAX));
+        time.min(CONNECT_ALLOWANCE_MAX)
+    }
+
+    /// How much later than the voters this node may hear of a new leader. See [`connect_allowance`](Self::connect_allowance).
+    pub(crate) fn learner_delay(&self) -> Duration {
+        if self.has_vote() { Duration::ZERO } else { self.connect_allowance() }
+    }
+
+    /// Whether this node has just begun to lead, and may not have connected to all members yet.
+    pub(crate) fn is_connecting_to_members(&self) -> bool {
+        let leads_for = self.with_voters(|elections, now, term, _| elections.peers.leads_for(now, term));
+        self.leadership().is_leader && leads_for < self.connect_allowance()
     }
 
     /// For how long this node's replica has lacked an entry that the leader called committed.

@@ -50,6 +50,7 @@ mod lan;
 pub(crate) mod local_handshake;
 pub(crate) mod lookups;
 pub(crate) mod open_files;
+pub(crate) mod open_handshakes;
 pub(crate) mod request_future;
 pub(crate) mod security;
 mod tcp;
@@ -298,6 +299,12 @@ pub(crate) trait Transport: Send + Sync + 'static {
     /// The slowest round trip that was measured lately, or zero. For the timeouts of callers that know nothing else of their peers.
     fn round_trip(&self) -> Duration {
         Duration::ZERO
+    }
+
+    /// Whether this address has accepted a connection whose handshake is still going on.
+    fn is_in_handshake(&self, address: &str) -> bool {
+        let _ = address;
+        false
     }
 
     /// The caller misses an answer of this peer. A transport that knows other ways to it tries them.

@@ -53,6 +53,7 @@ use super::{
     call::{CallProgress, check_size, complete_call},
     error::{BindError, CallError, NotSentReason},
     lookups::Lookups,
+    open_handshakes::OpenHandshakes,
 };
 use crate::{
     config::{AddressKind, Quotas},
@@ -159,6 +160,7 @@ struct TcpContext {
     limiter: Arc<ConnectionLimiter>,
     /// How long it has taken to connect.
     round_trip: RecentDelay,
+    handshakes: OpenHandshakes,
     tasks: TaskTracker,
     /// Spawns tasks on the runtime that the transport was created on. Calls may come from another runtime that ends
     /// sooner.
@@ -266,6 +268,7 @@ impl TcpTransport {
             limiter: ConnectionLimiter::new(settings.quotas),
             settings,
             round_trip: RecentDelay::default(),
+            handshakes: OpenHandshakes::default(),
             connections: Mutex::new(BTreeMap::new()),
             tasks: TaskTracker::new(),
             spawner: Spawner::current(),
@@ -329,6 +332,10 @@ impl Transport for TcpTransport {
 
     fn round_trip(&self) -> Duration {
         self.shared.round_trip.get()
+    }
+
+    fn is_in_handshake(&self, address: &str) -> bool {
+        self.shared.handshakes.contains(address)
     }
 
     #[cfg(feature = "tls")]

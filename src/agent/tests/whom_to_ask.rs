@@ -357,8 +357,13 @@ fn member_sleeps_until_the_last_message_of_its_leader_is_too_old() {
     let heard = Moment::ZERO + Duration::from_secs(9);
     for (age_ms, expected, may_forget) in [(50, "AtMost(500ms)", false), (550, "For(100ms)", true)] {
         let age = Duration::from_millis(age_ms);
-        let contact =
-            LeaderContact { last_message: Some(heard), age, leads_quorum: false, has_commands: true };
+        let contact = LeaderContact {
+            last_message: Some(heard),
+            age,
+            learner_delay: Duration::ZERO,
+            leads_quorum: false,
+            has_commands: true,
+        };
         let actions = machine.handle(heard + age, Event::LeaderContact(contact));
         assert_eq!(format!("{actions:?}"), format!("[Ask({expected}, LeaderContact)]"));
         assert_eq!(machine.stance().may_forget, may_forget);

@@ -154,6 +154,10 @@ impl<T: Transport> Transport for FailpointTransport<T> {
         self.0.round_trip()
     }
 
+    fn is_in_handshake(&self, address: &str) -> bool {
+        self.0.is_in_handshake(address)
+    }
+
     async fn shutdown(&self) {
         self.0.shutdown().await;
     }

@@ -86,6 +86,17 @@ pub(super) struct Shared {
     pub(super) messages: AtomicU64,
     /// The time that a process needs for a small message.
     pub(super) message_time: Mutex<Duration>,
+    handshakes: Mutex<HandshakeProcessor>,
+}
+
+/// One processor makes the handshakes of all agents in turn, as when a fleet runs on one machine.
+#[derive(Default)]
+pub(super) struct HandshakeProcessor {
+    /// The time for one handshake.
+    pub(super) cost: Duration,
+    /// In true time.
+    busy_until: Duration,
+    pub(super) count: usize,
 }
 
 #[derive(Default)]
@@ -140,6 +151,7 @@ impl SimNetwork {
             middleboxes: Mutex::default(),
             messages: AtomicU64::new(0),
             message_time: Mutex::default(),
+            handshakes: Mutex::default(),
         };
         Self { shared: Arc::new(shared) }
     }
@@ -203,6 +215,11 @@ impl SimNetwork {
 
     pub(super) fn set_message_time(&self, time: Duration) {
         *lock(&self.shared.message_time) = time;
+    }
+
+    #[cfg(feature = "test-support")]
+    pub(super) fn handshakes(&self) -> MutexGuard<'_, HandshakeProcessor> {
+        lock(&self.shared.handshakes)
     }
 
     /// The DNS name of all agents.
@@ -275,6 +292,20 @@ impl Shared {
 
     pub(super) fn is_cut(&self, from: usize, to: usize) -> bool {
         lock(&self.links).is_cut(from, to)
+    }
+
+    /// Waits until the processor has made this handshake. It also makes those that their callers have given up.
+    pub(super) async fn work_on_handshake(&self) {
+        let now = self.tracer.now();
+        let done = {
+            let mut processor = lock(&self.handshakes);
+            processor.count += 1;
+            processor.busy_until = processor.busy_until.max(now) + processor.cost;
+            processor.busy_until
+        };
+        if done > now {
+            sleep(done - now).await;
+        }
     }
 
     pub(super) fn has_no_power(&self, address: &str) -> bool {

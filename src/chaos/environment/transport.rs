@@ -21,6 +21,7 @@ use crate::{
         framed,
         local_handshake::{LocalHandshake, no_listener, time_in_frame},
         lookups::Lookups,
+        open_handshakes::OpenHandshakes,
         request_future::RequestOutcome,
     },
 };
@@ -34,6 +35,7 @@ pub(crate) struct SimTransport {
     listens: bool,
     lookups: Arc<Lookups<String>>,
     round_trip: Arc<RecentDelay>,
+    handshakes: Arc<OpenHandshakes>,
 }
 
 /// Makes a connection, in a task that outlives the call that needs it.
@@ -42,6 +44,7 @@ struct Connector {
     endpoint: Arc<Endpoint>,
     lookups: Arc<Lookups<String>>,
     round_trip: Arc<RecentDelay>,
+    handshakes: Arc<OpenHandshakes>,
 }
 
 fn look_up(shared: &Arc<Shared>, name: &str, asker: usize) -> BoxFuture<'static, io::Result<Vec<String>>> {
@@ -64,16 +67,18 @@ impl SimTransport {
             listens,
             lookups: Arc::default(),
             round_trip: Arc::default(),
+            handshakes: Arc::default(),
         }
     }
 
     fn connector(&self) -> Connector {
-        let Self { shared, endpoint, lookups, round_trip, .. } = self;
+        let Self { shared, endpoint, lookups, round_trip, handshakes, .. } = self;
         Connector {
             shared: shared.clone(),
             endpoint: endpoint.clone(),
             lookups: lookups.clone(),
             round_trip: round_trip.clone(),
+            handshakes: handshakes.clone(),
         }
     }
 
@@ -171,7 +176,7 @@ impl Connector {
             _ => Ok(vec![address.to_owned()]),
         };
         for host in hosts.map_err(|error| NotSentReason::Unresolved { detail: error.to_string() })? {
-            match timeout(CONNECT_TIMEOUT, self.connect_to_host(&host, class, address == BALANCER)).await {
+            match timeout(CONNECT_TIMEOUT, self.connect_to_host(address, &host, class)).await {
                 Ok(Err(NotSentReason::Unreachable { .. })) => {}
                 connected => {
                     return connected
@@ -184,14 +189,14 @@ impl Connector {
 
     async fn connect_to_host(
         &self,
+        address: &str,
         to: &str,
         class: ConnectionClass,
-        is_balanced: bool,
     ) -> Result<Arc<SimConnection>, NotSentReason> {
         let shared = &self.shared;
         let caller = self.endpoint.agent;
         let Some(host_agent) = shared.agent_at(to) else { return Err(no_listener()) };
-        if !is_balanced && lock(&shared.middleboxes).unroutable.contains(&(caller, host_agent)) {
+        if address != BALANCER && lock(&shared.middleboxes).unroutable.contains(&(caller, host_agent)) {
             return pending().await;
         }
         let (there, back) = (shared.fate_of(caller, host_agent, 0), shared.fate_of(host_agent, caller, 0));
@@ -204,12 +209,15 @@ impl Connector {
         let handshake = match &host {
             None => Err(no_listener()),
             Some(host) => {
+                let _open = self.handshakes.begin(address);
                 let (sender, receiver) = oneshot::channel();
                 let (caller, address) =
                     (self.endpoint.identity.borrow().clone(), self.endpoint.address.clone());
                 let callee = Arc::clone(host);
+                let network = Arc::clone(shared);
                 host.spawn(async move {
                     let Ok(handler) = callee.handler().await else { return };
+                    network.work_on_handshake().await;
                     let handshake_result =
                         LocalHandshake::run(&caller, &address, class, &callee.identity.borrow(), &*handler);
                     let _ = sender.send(handshake_result);
@@ -291,6 +299,10 @@ impl Transport for SimTransport {
 
     fn round_trip(&self) -> Duration {
         self.round_trip.get()
+    }
+
+    fn is_in_handshake(&self, address: &str) -> bool {
+        self.handshakes.contains(address)
     }
 
     async fn shutdown(&self) {

@@ -332,7 +332,7 @@ impl Peers {
     }
 
     /// The time since this node sent the first message of the term that it leads.
-    pub(super) fn leads_for(&self, now: Moment, term: u64) -> Duration {
+    pub(in crate::raft) fn leads_for(&self, now: Moment, term: u64) -> Duration {
         if self.term == term { age(now, self.leads_since) } else { Duration::ZERO }
     }
 

@@ -125,7 +125,7 @@ async fn connect_to_any(
     let mut attempts = FuturesUnordered::new();
     let mut failure: Option<NotSentReason> = None;
     loop {
-        attempts.extend(hosts.next().map(|host| connect_to(shared, host, class)));
+        attempts.extend(hosts.next().map(|host| connect_to(shared, address, host, class)));
         let has_more = hosts.len() > 0;
         let delay = async { if has_more { sleep(HOST_DELAY).await } else { pending().await } };
         match select2(attempts.next(), delay).await {
@@ -148,9 +148,10 @@ async fn connect_to_any(
     }
 }
 
-/// Connects to a host and makes the handshake.
+/// Connects to a host of this address, and makes the handshake.
 async fn connect_to(
     shared: &TcpContext,
+    address: &str,
     host: String,
     class: ConnectionClass,
 ) -> Result<Connected, NotSentReason> {
@@ -173,6 +174,7 @@ async fn connect_to(
         shared.round_trip.note(dial_time);
     }
 
+    let _open = shared.handshakes.begin(address);
     let identity = identity.borrow().clone();
     let within = settings.handshake_timeout;
     let failed = |detail| NotSentReason::Handshake { detail };

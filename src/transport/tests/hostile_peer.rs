@@ -422,6 +422,25 @@ async fn call_fails_as_not_sent_when_the_server_has_another_protocol() {
 }
 
 #[tokio::test]
+async fn peer_is_in_a_handshake_from_its_accept_until_its_answer() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let peer = Peer { address: listener.local_addr().unwrap().to_string(), node: None };
+    let settings = TcpSettings { handshake_timeout: LONG, ..TcpSettings::default() };
+    let caller = TcpTransport::caller(fixed_identity(client()), settings);
+    assert!(!caller.is_in_handshake(&peer.address));
+
+    let server = async {
+        let (stream, _) = listener.accept().await.unwrap();
+        stream.readable().await.unwrap();
+        assert!(caller.is_in_handshake(&peer.address));
+
+        next_frame(&mut accept_handshake(stream).await, &mut BytesMut::new()).await;
+        assert!(!caller.is_in_handshake(&peer.address));
+    };
+    let ((), _unanswered) = tokio::join!(with_timeout(server), echo(&caller, &peer));
+}
+
+#[tokio::test]
 async fn unreachable_address_fails_calls_at_once_and_is_retried_after_a_wait() {
     let unused = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string();
     let settings = TcpSettings { backoff_min: LONG, backoff_max: LONG, ..TcpSettings::default() };

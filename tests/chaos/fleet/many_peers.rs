@@ -4,30 +4,22 @@
 //! all others. With `--nocapture`, each test prints its calls by phase and kind.
 
 use std::{
-    cell::RefCell,
     collections::{BTreeMap, BTreeSet},
-    env,
     fmt::Write as _,
-    rc::Rc,
     time::Duration,
 };
 
-use leasehold::{
-    MemberRole,
-    chaos::{NemesisOp, Sim},
-};
+use leasehold::{MemberRole, chaos::NemesisOp};
 
-use super::harness::{EXPECT, Storage};
+use super::{
+    crowd::{Crowd, Source, large_size},
+    harness::Storage,
+};
 use crate::{
-    MS, S,
+    S,
     seeds::{run_seeds, seeds},
 };
 
-/// The number of agents in the large tests, in place of 200.
-const AGENTS_VAR: &str = "LEASEHOLD_SIM_AGENTS";
-const TTL_MAX: Duration = Duration::from_secs(10);
-/// No step takes longer.
-const STEP_TIME_MAX: Duration = Duration::from_secs(40);
 /// A phase goes on for this long after its last step, so that late calls count.
 const AFTERMATH: Duration = Duration::from_secs(2);
 /// A rolling restart replaces the agents in this many groups.
@@ -67,12 +59,6 @@ fn kind_of(method: u8) -> &'static str {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum Source {
-    Dns,
-    Hints,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq)]
 enum Phase {
     CommonStart,
     Failover,
@@ -91,92 +77,7 @@ struct Traffic {
     pairs: BTreeSet<(usize, usize)>,
 }
 
-/// Agents that each hold one lease.
-struct Crowd {
-    sim: Sim,
-    size: usize,
-    source: Source,
-    storage: Storage,
-    /// The agents whose present process holds its lease.
-    holders: Rc<RefCell<BTreeSet<usize>>>,
-}
-
 impl Crowd {
-    fn start(&self, agent: usize) {
-        self.sim.configure(agent, |builder| builder.ttl_max(TTL_MAX));
-        self.sim.nemesis(NemesisOp::Restart(agent));
-        self.holders.borrow_mut().remove(&agent);
-
-        // The hints are as those of mDNS. Lists that omit peers at random take the longer to settle, the more peers there are.
-        if self.source == Source::Hints {
-            self.sim.delay_hints(agent, 0);
-        }
-
-        let sim = self.sim.clone();
-        let holders = self.holders.clone();
-        drop(self.sim.spawn_on(agent, async move {
-            let handle = sim.ready(agent).await;
-            let name = format!("own/{agent}-{}", sim.starts(agent));
-            loop {
-                if let Ok(lease) = handle.acquire(&name).await {
-                    holders.borrow_mut().insert(agent);
-                    lease.lost().await;
-                    holders.borrow_mut().remove(&agent);
-                }
-                sim.sleep(S).await;
-            }
-        }));
-    }
-
-    async fn until_all(&self, what: &str, is_done: impl Fn(usize) -> bool) {
-        let deadline = self.sim.now() + STEP_TIME_MAX;
-        while let Some(agent) = (0..self.size).find(|agent| !is_done(*agent)) {
-            assert!(
-                self.sim.now() < deadline,
-                "agent {agent} doesn't {what}: {:?}",
-                self.sim.start_error(agent).or_else(|| self.sim.handle(agent)?.waiting_for())
-            );
-            self.sim.sleep(100 * MS).await;
-        }
-    }
-
-    async fn all_hold(&self) {
-        self.until_all("hold its lease", |agent| self.holders.borrow().contains(&agent)).await;
-    }
-
-    async fn stop(&self, agents: &[usize]) {
-        agents.iter().for_each(|agent| self.sim.nemesis(NemesisOp::Stop(*agent)));
-        self.until_all("stop", |agent| !agents.contains(&agent) || !self.sim.has_process(agent)).await;
-    }
-
-    async fn init_with_hints(&self) {
-        if self.source != Source::Hints {
-            return;
-        }
-        self.until_all("open its port", |agent| self.sim.handle(agent).is_some()).await;
-        let handle = self.sim.handle(0).unwrap();
-        self.sim.spawn_on(0, async move { handle.init().await }).await.unwrap().unwrap();
-    }
-
-    fn leader_except(&self, former: Option<usize>) -> Option<usize> {
-        let leads = |agent: &usize| {
-            self.sim.agent(*agent).is_some_and(|handle| handle.status().role == MemberRole::Leader)
-        };
-        (0..self.size).filter(|agent| Some(*agent) != former).find(leads)
-    }
-
-    /// The first three agents are ahead, so with DNS the others join during the wait of a new cluster.
-    async fn start_together(&self) {
-        let others = self.size - EXPECT;
-        (others..self.size).for_each(|agent| self.start(agent));
-        self.sim.sleep(2 * S).await;
-        for agent in 0..others {
-            self.start(agent);
-            self.sim.sleep(2 * S / u32::try_from(others).unwrap()).await;
-        }
-        self.init_with_hints().await;
-    }
-
     async fn stall_the_leader(&self) {
         let leader = self.leader_except(None).unwrap();
         self.sim.nemesis(NemesisOp::Pause(leader));
@@ -290,18 +191,7 @@ fn check_bounds(size: usize, source: Source, storage: Storage, last_phase: Phase
     use Phase::*;
 
     run_seeds(seeds(1, 1), |seed| {
-        // Half of the machines only lend their addresses.
-        let mut builder =
-            Sim::builder().seed(seed).spares(2 * size - EXPECT).discover(EXPECT).start_no_agents();
-        if source == Source::Hints {
-            builder = builder.hints();
-        }
-        if storage == Storage::Memory {
-            builder = builder.in_memory();
-        }
-
-        let report = builder.run(async |sim: Sim| {
-            let crowd = Crowd { sim, size, source, storage, holders: Rc::default() };
+        let exceeded = Crowd::run(seed, size, source, storage, async move |crowd| {
             let mut exceeded = Vec::new();
             for phase in [CommonStart, Failover, RollingRestart, FullStop, FullRestart, LostVoters] {
                 exceeded.extend(crowd.measure(phase).await);
@@ -310,14 +200,9 @@ fn check_bounds(size: usize, source: Source, storage: Storage, last_phase: Phase
                 }
             }
             exceeded
-        });
-        let exceeded = report.map_err(|error| error.to_string())?.value;
+        })?;
         if exceeded.is_empty() { Ok(()) } else { Err(exceeded.join("\n")) }
     });
-}
-
-fn large_size() -> usize {
-    env::var(AGENTS_VAR).map_or(crate::effort::count(40, 200) as usize, |agents| agents.parse().unwrap())
 }
 
 #[test]

@@ -10,7 +10,9 @@
 //! | `observer.rs` | checks every grant against the leases of all clusters |
 //! | `forming.rs` | when a cluster forms, and when it must not |
 //! | `scaling.rs` | growing and shrinking, in memory and with data directories |
+//! | `crowd.rs` | a large fleet in which each agent holds a lease |
 //! | `many_peers.rs` | the calls of 30 and of 200 agents |
+//! | `busy_leader.rs` | the handshakes after a failover in such a fleet, and the messages of its leader |
 //! | `small_sizes.rs` | one to five replicas after stops and crashes |
 //! | `sleeping_peers.rs` | peers that sleep and wake with new addresses, or are only slow |
 //! | `votes_at_stops.rs` | the votes of peers with data directories that stop in order |
@@ -34,6 +36,8 @@ use self::harness::{Setup, Storage};
 
 mod absent_disks;
 mod all_modes;
+mod busy_leader;
+mod crowd;
 mod forming;
 mod harness;
 mod hints;

@@ -266,7 +266,8 @@ impl MemberState {
 
         // The roll calls of others read the stance, so it must notice a leader soon.
         injected!(LostClusterNotNoticed => let silence = Duration::ZERO);
-        if silence >= self.next_roll_call.max(timing.election_timeout_max * SILENT_ELECTIONS) {
+        let first_roll_call = timing.election_timeout_max * SILENT_ELECTIONS + contact.learner_delay;
+        if silence >= self.next_roll_call.max(first_roll_call) {
             context.ask(Pause::None, Question::RollCall { is_whole: false });
         } else {
             context.ask(Pause::For(timing.heartbeat), Question::LeaderContact);

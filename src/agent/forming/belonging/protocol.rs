@@ -124,6 +124,8 @@ pub(crate) struct LeaderContact {
     pub(crate) last_message: Option<Moment>,
     /// The time since then.
     pub(crate) age: Duration,
+    /// How much later than the voters this agent may hear of a new leader.
+    pub(crate) learner_delay: Duration,
     pub(crate) leads_quorum: bool,
     pub(crate) has_commands: bool,
 }

@@ -95,11 +95,13 @@ pub(super) fn choose(
     };
     let Some(asker) = asker else { return calls };
 
+    // An election is no reason to ask the members. Nor to ask this agent itself: all members would do so at the same moment.
+    needed.retain(|host| !electing.contains(host));
+
     // A call back costs no more than the call did, and the caller knows a cluster.
     needed.extend(calls.callers.iter().cloned());
     needed.extend(context.contacts.remaining_hints(context.now));
 
-    // An election is no reason to ask the members.
     let optional = calls.hosts.iter().filter(|host| !needed.contains(*host) && !electing.contains(*host));
     let sample = context.sampler.draw(context.now, asker, optional.cloned().collect(), &own_host);
     let due = calls.hosts.len();

@@ -48,6 +48,7 @@ pub(super) fn leader_contact(NodeContext { consensus, .. }: &NodeContext) -> Eve
     Event::LeaderContact(LeaderContact {
         last_message: consensus.last_leader_message(),
         age: consensus.silence(),
+        learner_delay: consensus.learner_delay(),
         leads_quorum: consensus.has_recent_quorum_ack(),
         has_commands: consensus.has_commands(),
     })

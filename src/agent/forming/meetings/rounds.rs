@@ -137,15 +137,17 @@ impl Meetings {
         let mut members = Members {
             other_voters: other_voters.collect(),
             is_leader: consensus.leadership().is_leader,
-            is_behind: !is_recent(consensus.replica_age()),
+            is_behind: !is_recent(consensus.replica_age().saturating_sub(consensus.learner_delay())),
             ..Members::default()
         };
 
+        let is_connecting = consensus.is_connecting_to_members();
         for (node, seat) in consensus.membership().members {
             members.is_voter |= node == self.node_id && seat.is_voter;
-            // Only the leader knows which members answer.
-            let answers =
-                replication.get(&node).is_none_or(|state| state.last_ack_age.is_some_and(is_recent));
+            // Only the leader knows which members answer, and a new one doesn't know it yet.
+            let answers = replication
+                .get(&node)
+                .is_none_or(|state| state.last_ack_age.map_or(is_connecting, is_recent));
             let group = if has_leader && answers { &mut members.known } else { &mut members.missed };
             group.insert(seat.member.addr);
         }

@@ -1,6 +1,6 @@
 //! What happens to machines between two starts, and the calls between them, for this repository's own simulations.
 
-use std::error::Error;
+use std::{error::Error, time::Duration};
 
 use crate::{
     chaos::{Sim, environment::journal::SimJournal, trace::CallCounts},
@@ -31,6 +31,16 @@ impl Sim {
     /// The numbers of requests by caller, callee and method, since the last use of this method. The first use begins the count.
     pub fn take_calls(&self) -> CallCounts {
         self.cluster().0.tracer.take_calls()
+    }
+
+    /// Lets each handshake take this time on a processor that all agents share.
+    pub fn set_handshake_cost(&self, cost: Duration) {
+        self.cluster().0.network.handshakes().cost = cost;
+    }
+
+    /// The handshakes of all agents so far.
+    pub fn count_handshakes(&self) -> usize {
+        self.cluster().0.network.handshakes().count
     }
 
     /// Runs a disaster recovery on the disk of an agent that has no process. Returns the new generation.

@@ -3,7 +3,7 @@
 use std::{
     cell::Cell,
     fmt::Display,
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime},
 };
 
 use leasehold::{Agent, ChangeKind, Lease, MemberRole, limits::WATCH_BACKLOG_MAX};
@@ -35,6 +35,14 @@ pub(crate) struct Watched {
     pub(crate) seconds: f64,
     /// The number of watchers that have missed changes.
     pub(crate) lagged: usize,
+}
+
+/// An election, as one agent has seen it.
+#[derive(serde::Serialize, serde::Deserialize)]
+pub(crate) struct Election {
+    /// More than one after a split vote.
+    pub(crate) terms: u64,
+    pub(crate) ended: SystemTime,
 }
 
 /// An agent, and what earlier commands have left for later ones.
@@ -88,6 +96,7 @@ impl AgentCommands {
             ["is-leader"] => (agent.status().role == MemberRole::Leader).to_string(),
             ["is-voter"] => (agent.status().role != MemberRole::Learner).to_string(),
             ["term"] => agent.status().term.to_string(),
+            ["await-next-leader"] => json!(await_next_leader(agent).await).to_string(),
             ["usage"] => json!(Usage::of_this_process()).to_string(),
             ["acquire-and-release", name] => {
                 let lease = agent.acquire(name).await.expect("a lease");
@@ -182,6 +191,18 @@ impl AgentCommands {
             let acquires = next.iter().map(|name| agent.lease(name).ttl(ttl).acquire());
             self.leases.extend(futures_util::future::try_join_all(acquires).await.expect("free names"));
         }
+    }
+}
+
+/// Waits until the agent knows the leader of a later term.
+async fn await_next_leader(agent: &Agent) -> Election {
+    let first_term = agent.status().term;
+    loop {
+        let status = agent.status();
+        if status.term > first_term && status.leader.is_some() {
+            return Election { terms: status.term - first_term, ended: SystemTime::now() };
+        }
+        tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }
 

@@ -7,13 +7,14 @@ use std::{
     net::SocketAddr,
     path::Path,
     thread,
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime},
 };
 
 use leasehold::{Agent, AgentBuilder};
 
 use crate::{
     Options,
+    agent_commands::Election,
     clients::Access,
     local_cluster::ClientLatency,
     meter::Meter,
@@ -28,37 +29,71 @@ const SIZE_MIN: usize = 3;
 const VOTERS_MAX: usize = 5;
 /// The default of 10 s would hide the time that a small fleet needs to form.
 const BOOTSTRAP_WAIT: Duration = Duration::from_secs(3);
+/// The library's default, which needs a bootstrap wait of the same length.
+const TTL: Duration = Duration::from_secs(10);
+/// The fleet whose leader goes silent while each agent holds a lease.
+const HOLDERS: usize = 100;
+const CONNECTIONS_PER_MEMBER_MAX: usize = 10;
 /// A fleet that needs longer to start or to get its voters is stuck.
 const PATIENCE: Duration = Duration::from_secs(180);
 
 /// The builder of one agent of a fleet.
-pub(crate) fn agent_builder(at: usize, addresses: &[String]) -> AgentBuilder {
+pub(crate) fn agent_builder(at: usize, addresses: &[String], ttl_max: Duration) -> AgentBuilder {
     Agent::builder(format!("agent-{at}"))
         .listen(&addresses[at])
         .discover(addresses)
         .expect(SIZE_MIN)
-        .memory_ttl_max(BOOTSTRAP_WAIT)
+        .memory_ttl_max(ttl_max)
         .start_within(PATIENCE)
 }
 
 pub(crate) fn measure(options: &Options, folder: &Path, report: &mut Report) {
-    let authority = folder.join("agents");
-    fs::create_dir_all(&authority).expect("a folder");
-    let access = Access::create(Some(&authority), false);
-
+    let access = create_access(&folder.join("agents"));
     for size in sizes() {
         // The work of a large fleet's start goes on for a while, and its slower acquires give fewer samples.
         let is_brief = options.quick && size <= VOTERS_MAX;
         let settling_time = Duration::from_secs(if is_brief { 2 } else { 20 });
         let duration = Duration::from_secs(if is_brief { 1 } else { 3 });
 
-        let mut fleet = Fleet::start(size, access.clone(), report);
+        let mut fleet = Fleet::start(size, access.clone(), BOOTSTRAP_WAIT, report);
         fleet.wait_for_voters();
         thread::sleep(settling_time);
         fleet.measure_idle_costs(duration * 2);
         fleet.measure_speed(duration);
-        fleet.measure_failovers(options.pick(3, 7));
+        fleet.measure_failovers(options.pick(3, 10));
     }
+}
+
+/// Each agent of a large fleet holds a lease, and the leader goes silent.
+///
+/// # Panics
+/// If another agent loses its lease, or the agents open too many connections.
+pub(crate) fn check_silent_leader(_: &Options, folder: &Path, report: &mut Report) {
+    let mut fleet = Fleet::start(HOLDERS, create_access(&folder.join("silent-leader")), TTL, report);
+    fleet.wait_for_voters();
+    for at in 0..HOLDERS {
+        fleet.cluster.acquire_leases_at(&[at], 1, TTL);
+    }
+
+    // By then, the connections of the start are closed.
+    thread::sleep(2 * TTL);
+    let leader = fleet.cluster.leader();
+    let addresses = fleet.cluster.addresses().to_vec();
+    let (failover, connections) = thread::scope(|scope| {
+        let counter = scope.spawn(|| most_connections(&addresses, 2 * TTL));
+        (fleet.cluster.fail_over(leader, 0, true), counter.join().expect("a count"))
+    });
+
+    let others = (0..HOLDERS).filter(|at| *at != leader);
+    let lost = others.filter(|at| fleet.cluster.call::<usize>(*at, "count-valid") == 0).count();
+    let outcome = format!("{failover:.2?} to the next grant, {lost} lost leases, {connections} connections");
+    assert!(lost == 0 && connections <= CONNECTIONS_PER_MEMBER_MAX * HOLDERS, "{outcome}");
+    fleet.add("the leader goes silent", outcome);
+}
+
+fn create_access(authority: &Path) -> Access {
+    fs::create_dir_all(authority).expect("a folder");
+    Access::create(Some(authority), false)
 }
 
 fn sizes() -> Vec<usize> {
@@ -85,9 +120,9 @@ struct Fleet<'a> {
 
 impl<'a> Fleet<'a> {
     /// Starts all agents at once, and measures the time until each has had a lease.
-    fn start(size: usize, access: Access, report: &'a mut Report) -> Self {
+    fn start(size: usize, access: Access, bootstrap_wait: Duration, report: &'a mut Report) -> Self {
         let start = Instant::now();
-        let mut cluster = ProcessCluster::start_with_discovery(size, access);
+        let mut cluster = ProcessCluster::start_with_discovery(size, access, bootstrap_wait);
         for at in 0..size {
             cluster.send(at, "run-pairs 1 1");
         }
@@ -97,7 +132,7 @@ impl<'a> Fleet<'a> {
         let seconds = start.elapsed().as_secs_f64();
 
         let mut fleet = Self { cluster, size, report };
-        let name = format!("start, with a bootstrap wait of {} s", BOOTSTRAP_WAIT.as_secs());
+        let name = format!("start, with a bootstrap wait of {} s", bootstrap_wait.as_secs());
         fleet.add(&name, format!("{seconds:.2} s"));
         fleet
     }
@@ -151,14 +186,59 @@ impl<'a> Fleet<'a> {
     fn measure_failovers(&mut self, rounds: usize) {
         // Each round acquires a name of its own, whose earlier holder can't be in the way.
         for (end, is_silent, first_round) in [("death", false, 0), ("silence", true, rounds)] {
-            let mut samples = Samples::default();
+            let mut to_leader = Samples::default();
+            let mut to_grant = Samples::default();
+            let mut terms = 0;
             for round in first_round..first_round + rounds {
                 self.wait_for_voters();
-                samples.add_ms(self.cluster.kill_leader(round, is_silent));
+                let failover = self.fail_over(round, is_silent);
+                to_leader.add_ms(failover.to_leader);
+                to_grant.add_ms(failover.to_grant);
+                terms += failover.terms;
             }
-            self.add(&format!("from the leader's {end} to the next grant"), samples.median_and_range("ms"));
+
+            self.add(
+                &format!("from the leader's {end} to the next leader"),
+                to_leader.median_and_range("ms"),
+            );
+            self.add(&format!("from the leader's {end} to the next grant"), to_grant.median_and_range("ms"));
+            self.add(&format!("terms for each {end}"), format!("{:.1}", terms as f64 / rounds as f64));
         }
     }
+
+    /// Ends the leader, lets a voter watch the election, and starts the former leader again.
+    fn fail_over(&mut self, round: usize, is_silent: bool) -> Failover {
+        let leader = self.cluster.leader();
+        let busy = [leader, self.cluster.survivor(leader, round)];
+        let witness = (0..self.size).find(|at| !busy.contains(at) && self.cluster.call(*at, "is-voter"));
+        let witness = witness.expect("a third voter");
+        self.cluster.send(witness, "await-next-leader");
+
+        let to_grant = self.cluster.fail_over(leader, round, is_silent);
+        let began = SystemTime::now() - to_grant;
+        let Election { terms, ended } = self.cluster.receive(witness);
+
+        self.cluster.restart(leader);
+        Failover { terms, to_leader: ended.duration_since(began).unwrap_or_default(), to_grant }
+    }
+}
+
+/// The steps of one failover, from the end of the leader.
+struct Failover {
+    terms: u64,
+    to_leader: Duration,
+    to_grant: Duration,
+}
+
+/// The most connections to these addresses that are open at once during this time.
+fn most_connections(addresses: &[String], duration: Duration) -> usize {
+    let start = Instant::now();
+    let mut most = 0;
+    while start.elapsed() < duration {
+        most = most.max(count_connections(addresses));
+        thread::sleep(Duration::from_millis(500));
+    }
+    most
 }
 
 /// The open TCP connections to these addresses of this machine. Each counts once, at the end that has accepted it.

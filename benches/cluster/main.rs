@@ -69,6 +69,8 @@ const GROUPS: &[(&str, Measure)] = &[
     ("idle", idle::three_agents),
     #[cfg(feature = "discovery")]
     ("agents", agents::measure),
+    #[cfg(feature = "discovery")]
+    ("silent-leader", agents::check_silent_leader),
     ("clients", clients::measure),
     ("overload", overload::measure),
     ("growth-leases", growth::leases),

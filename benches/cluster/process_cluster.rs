@@ -33,7 +33,9 @@ pub(crate) const AGENT_ARG: &str = "--one-agent";
 enum Forming {
     Founders,
     #[cfg(feature = "discovery")]
-    Discovery,
+    Discovery {
+        ttl_max: Duration,
+    },
 }
 
 fn timing_of(name: &str) -> Timing {
@@ -61,7 +63,7 @@ pub(crate) fn run_agent(args: &[String]) {
     let builder = match serde_json::from_str::<Forming>(forming).expect("a way to form the cluster") {
         Forming::Founders => agent_builder(at, &addresses, folder.as_deref(), timing_of(timing)),
         #[cfg(feature = "discovery")]
-        Forming::Discovery => crate::agents::agent_builder(at, &addresses),
+        Forming::Discovery { ttl_max } => crate::agents::agent_builder(at, &addresses, ttl_max),
     };
     let agent = runtime.block_on(access.agent(builder, &format!("agent-{at}")).start()).expect("an agent");
     worker::respond("ready");
@@ -154,13 +156,13 @@ impl ProcessCluster {
 
     /// Starts agents that discover each other, and keep their state in memory.
     #[cfg(feature = "discovery")]
-    pub(crate) fn start_with_discovery(count: usize, access: Access) -> Self {
+    pub(crate) fn start_with_discovery(count: usize, access: Access, ttl_max: Duration) -> Self {
         let cluster = Self {
             addresses: free_addresses(count),
             folder: None,
             timing: "default",
             access,
-            forming: Forming::Discovery,
+            forming: Forming::Discovery { ttl_max },
             processes: Vec::new(),
             network: None,
         };
@@ -253,8 +255,7 @@ impl ProcessCluster {
 
     /// The same, but the leader stays down.
     pub(crate) fn fail_over(&mut self, leader: usize, round: usize, is_silent: bool) -> Duration {
-        let count = self.processes.len();
-        let survivor = (leader + 1 + round * 37 % (count - 1)) % count;
+        let survivor = self.survivor(leader, round);
         // Makes the survivor connect to the leader.
         self.acquire_and_release(survivor, "bench/before");
         // Each round kills the leader at a different time between two heartbeats.
@@ -267,6 +268,12 @@ impl ProcessCluster {
         }
         self.acquire_and_release(survivor, &format!("bench/after/{round}"));
         start.elapsed()
+    }
+
+    /// The agent that waits for the next grant in this round of [`fail_over`](Self::fail_over).
+    pub(crate) fn survivor(&self, leader: usize, round: usize) -> usize {
+        let count = self.processes.len();
+        (leader + 1 + round * 37 % (count - 1)) % count
     }
 
     /// Waits until this agent is granted the name.
@@ -286,11 +293,16 @@ impl ProcessCluster {
     pub(crate) fn acquire_leases(&mut self, count: usize, ttl: Duration, at_all_agents: bool) {
         let leader = self.leader();
         let holders = if at_all_agents { vec![0, 1, 2] } else { vec![leader] };
-        for at in &holders {
+        self.acquire_leases_at(&holders, count, ttl);
+    }
+
+    /// The same, divided among these agents.
+    pub(crate) fn acquire_leases_at(&mut self, holders: &[usize], count: usize, ttl: Duration) {
+        for at in holders {
             self.processes[*at].send(&format!("hold {} {}", count / holders.len(), ttl.as_millis()));
         }
         for at in holders {
-            assert_eq!(self.processes[at].receive(), "done");
+            assert_eq!(self.processes[*at].receive(), "done");
         }
     }
 

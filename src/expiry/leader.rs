@@ -2,7 +2,7 @@
 //!
 //! [`LeaderExpiry`] has a deadline for each lease, each waiter and each lock delay. A renewal moves the
 //! deadline. When it has passed, [`take_expired`](LeaderExpiry::take_expired) returns the lease id, and
-//! `src/agent/lessor.rs` proposes `Expire`. `src/state_machine/expire.rs` applies that entry, and
+//! `src/agent/lessor/timer.rs` proposes `Expire`. `src/state_machine/expire.rs` applies that entry, and
 //! `src/state_machine/queue.rs` decides which waiter gets the name next.
 //!
 //! # Why a name never has two holders
@@ -40,7 +40,7 @@
 //!
 //! A waiter that gets the name keeps its deadline. Otherwise a waiter that has died just before its turn would block the name
 //! for a whole ttl more. This is safe, because no holder counts from its grant. A holder counts from before it sent its request
-//! or a renewal (`src/lease/acquisition.rs`), and the waiter's deadline counts from after the arrival of each of these.
+//! or a renewal (`src/lease/acquisition/grant.rs`), and the waiter's deadline counts from after the arrival of each of these.
 //!
 //! # How long a dead holder can block a name
 //!

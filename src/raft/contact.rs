@@ -17,6 +17,8 @@ const TIME_PER_HANDSHAKE: Duration = Duration::from_millis(50);
 const HANDSHAKES_IN_ELECTION: usize = 16;
 /// The allowance delays the replacement of a lost cluster. After a longer one, leases with the default ttl would be lost anyway.
 const CONNECT_ALLOWANCE_MAX: Duration = Duration::from_secs(5);
+/// The time in which a new leader's dials are accepted. It may delay the meeting of two clusters, so it is less than a round.
+const DIAL_TIME: Duration = Duration::from_millis(500);
 
 impl Consensus {
     /// Calls `f` with the machine for elections, the time, and the present term and voters. `f` must be quick, and lock nothing:
@@ -71,10 +73,10 @@ impl Consensus {
         if self.has_vote() { Duration::ZERO } else { self.connect_allowance() }
     }
 
-    /// Whether this node has just begun to lead, and may not have connected to all members yet.
-    pub(crate) fn is_connecting_to_members(&self) -> bool {
+    /// Whether this node has just begun to lead a large cluster, so that the members may not have accepted its connections yet.
+    pub(crate) fn is_dialling_members(&self) -> bool {
         let leads_for = self.with_voters(|elections, now, term, _| elections.peers.leads_for(now, term));
-        self.leadership().is_leader && leads_for < self.connect_allowance()
+        self.leadership().is_leader && leads_for < self.connect_allowance().min(DIAL_TIME)
     }
 
     /// For how long this node's replica has lacked an entry that the leader called committed.

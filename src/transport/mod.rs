@@ -301,8 +301,8 @@ pub(crate) trait Transport: Send + Sync + 'static {
         Duration::ZERO
     }
 
-    /// Whether this address has accepted a connection whose handshake is still going on.
-    fn is_in_handshake(&self, address: &str) -> bool {
+    /// Whether this address has accepted a connection, and its handshake waits behind others (`open_handshakes.rs`).
+    fn is_queued_for_handshake(&self, address: &str) -> bool {
         let _ = address;
         false
     }

@@ -334,8 +334,8 @@ impl Transport for TcpTransport {
         self.shared.round_trip.get()
     }
 
-    fn is_in_handshake(&self, address: &str) -> bool {
-        self.shared.handshakes.contains(address)
+    fn is_queued_for_handshake(&self, address: &str) -> bool {
+        self.shared.handshakes.is_queued(address)
     }
 
     #[cfg(feature = "tls")]

@@ -48,7 +48,7 @@ class User:
             self.variables |= {
                 "PATH": f"{self.prefix}/bin:{os.environ['PATH']}",
                 "CARGO_INSTALL_ROOT": str(self.prefix),
-                # All builds share their dependencies, and none is optimised.
+                # All builds share their dependencies, and hardly any is optimised.
                 "CARGO_TARGET_DIR": str(TARGET / "install"),
                 "CARGO_INCREMENTAL": "0",
                 "CARGO_PROFILE_DEV_DEBUG": "none",

@@ -142,7 +142,17 @@ impl Transport for RelayingTransport {
         result
     }
 
+    fn is_queued_for_handshake(&self, address: &str) -> bool {
+        self.direct.is_queued_for_handshake(address)
+    }
+
     fn suspect(&self, peer: &Peer) {
+        // The handshakes of relays would make a queued peer later still. The caller suspects it again if it stays silent. But rule
+        // L11 needs the way to a voter at once.
+        if self.is_queued_for_handshake(&peer.address) && !self.routes.is_voter(&peer.address) {
+            return;
+        }
+
         if let Some(search_turn) = self.routes.begin_search(peer) {
             self.tasks.spawn(search::run(self.direct.clone(), search_turn, peer.clone()));
         }

@@ -1,8 +1,8 @@
 //! [`Routes`]: which peers an agent reaches through a relay, and which agents it may ask to be one.
 //!
 //! It also limits the rate of searches. Rule L11 needs the way to a voter at once, and the voters are few. A learner hears of a
-//! new leader only from that leader, so the leader's first search for it can't wait either, unless the learner has accepted a
-//! connection (`search.rs`). All other searches begin in the order of arrival, so each has its turn, however many peers are silent.
+//! new leader only from that leader, so the leader's first search for it can't wait either. All other searches begin in the order of
+//! arrival, so each has its turn, however many peers are silent.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -55,7 +55,7 @@ pub(crate) struct Routes {
     permits: SearchPermits,
 }
 
-/// A search keeps its permit for up to one second.
+/// A search keeps its permit for one second.
 struct SearchPermits {
     first: Arc<Semaphore>,
     repeated: Arc<Semaphore>,
@@ -142,6 +142,10 @@ impl Routes {
         lock(&self.state).has_vote = has_vote;
     }
 
+    pub(super) fn is_voter(&self, address: &str) -> bool {
+        lock(&self.state).is_voter(address)
+    }
+
     pub(super) fn note_answer(&self, address: &str) {
         let answered = &mut lock(&self.state).answered;
         answered.retain(|known| known != address);
@@ -203,10 +207,10 @@ impl SearchTurn {
         change(lock(&self.routes.state).peers.entry(self.address.clone()).or_default())
     }
 
-    /// Waits until the search may begin. `None` if it needs no permit. `is_urgent`: Raft messages wait for it.
-    pub(super) async fn wait_for_permit(&mut self, is_urgent: bool) -> Option<OwnedSemaphorePermit> {
+    /// Waits until the search may begin. `None` if it needs no permit. `is_for_raft`: its transport sends Raft messages.
+    pub(super) async fn wait_for_permit(&mut self, is_for_raft: bool) -> Option<OwnedSemaphorePermit> {
         // One search for each member in `SEARCH_MEMORY` costs a leader much less than its heartbeats.
-        if is_urgent && self.change(|suspect| suspect.last_search.is_none()) {
+        if is_for_raft && self.change(|suspect| suspect.last_search.is_none()) {
             return None;
         }
 
@@ -217,22 +221,13 @@ impl SearchTurn {
         // The peer may get a vote while its search waits.
         loop {
             let voters_changed = self.routes.voters_changed.notified();
-            if self.is_for_voter() {
+            if lock(&self.routes.state).is_voter(&self.address) {
                 return None;
             }
             if let Either::First(permit) = runtime::select2(permit.as_mut(), voters_changed).await {
                 return permit.ok();
             }
         }
-    }
-
-    pub(super) fn routes(&self) -> Arc<Routes> {
-        self.routes.clone()
-    }
-
-    /// Whether the peer is a voter.
-    pub(super) fn is_for_voter(&self) -> bool {
-        lock(&self.routes.state).is_voter(&self.address)
     }
 
     /// Whether the agent that searches is a voter.

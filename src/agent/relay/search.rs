@@ -3,7 +3,7 @@
 //! On a slow machine every answer is late, and the searches must not make it slower. So a search uses open connections where it can,
 //! asks no relay if the peer answers soon, and waits for its turn (`routes.rs`).
 
-use std::{future::pending, pin::pin, sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, future::join, stream::FuturesUnordered};
@@ -37,23 +37,12 @@ enum Found {
 /// Waits until the rate of searches allows another one. Then looks for the best way to a peer, and again while calls take a relay.
 pub(super) async fn run(transport: Arc<dyn Transport>, mut search_turn: SearchTurn, peer: Peer) {
     let is_for_raft = sends_raft_messages(&*transport, &search_turn);
-
-    // A peer that has accepted a connection is probably only slow, and the handshakes of relays would make it slower. But a proxy
-    // may have accepted for a peer behind a cut link. So the searches that rule L11 needs go on: for a voter at once, and those of
-    // a leader in turn. Any other one begins when the handshake has failed.
-    let is_slow = transport.is_in_handshake(&peer.address);
-    if is_slow && !is_for_raft && !search_turn.is_for_voter() {
-        return;
-    }
-
-    let permit = search_turn.wait_for_permit(is_for_raft && !is_slow).await;
-    let routes = search_turn.routes();
+    let permit = search_turn.wait_for_permit(is_for_raft).await;
     let return_permit = async {
-        let Some(_permit) = permit else { return };
-
-        // A relay that beats a handshake shows that links are cut, so the other searches must not wait.
-        let links_are_cut = async { if is_slow { routes.next_route().await } else { pending().await } };
-        let _ = runtime::timeout(Duration::from_secs(1), links_are_cut).await;
+        if let Some(permit) = permit {
+            runtime::sleep(Duration::from_secs(1)).await;
+            drop(permit);
+        }
     };
     join(keep_route(&*transport, search_turn, peer), return_permit).await;
 }

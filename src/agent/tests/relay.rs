@@ -21,8 +21,7 @@ struct RecordedCall {
     method: Method,
 }
 
-/// A network on which only the peer `busy` and the relay `bridge` answer. The peers `slow-…` stay in their handshakes. Each call ends
-/// after 50 ms.
+/// A network on which only the peer `busy` answers. The peers `queued-…` wait for their handshakes. Each call ends after 50 ms.
 #[derive(Default)]
 struct RecordingTransport(Mutex<Vec<RecordedCall>>);
 
@@ -47,17 +46,14 @@ impl Transport for RecordingTransport {
         if to.address == "busy" {
             return Ok(Bytes::new());
         }
-        if to.address == "bridge" {
-            return Ok(codec::encode(&(Relayed::Response(Bytes::new()), codec::newest_version())).into());
-        }
         Err(CallError::NotSent {
             address: to.address.clone(),
             reason: NotSentReason::ConnectTimedOut { within },
         })
     }
 
-    fn is_in_handshake(&self, address: &str) -> bool {
-        address.starts_with("slow-")
+    fn is_queued_for_handshake(&self, address: &str) -> bool {
+        address.starts_with("queued-")
     }
 
     async fn shutdown(&self) {}
@@ -157,33 +153,15 @@ async fn leader_searches_for_all_silent_learners_at_once_but_not_again_soon() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn peers_in_a_handshake_are_searched_in_turn_by_a_leader_and_at_once_only_if_they_vote() {
-    for (has_vote, expected) in [(true, 8 + 1), (false, 1)] {
-        let agent = Searcher::new();
-        agent.routes.set_has_vote(has_vote);
-        agent.routes.set_voters(vec![peer("relay"), peer("slow-voter")]);
-        for number in 0..100 {
-            agent.transport.suspect(&peer(&format!("slow-{number}")));
-        }
-        agent.transport.suspect(&peer("slow-voter"));
-        sleep(MS).await;
-
-        let calls = agent.take_calls();
-        assert_eq!(calls.len(), expected, "{calls:?}");
-        assert!(calls.iter().any(|call| call.address == "slow-voter"));
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn leader_soon_finds_relays_to_many_learners_whose_handshakes_hang() {
+async fn peer_in_a_queue_of_handshakes_is_searched_only_if_it_votes() {
     let leader = Searcher::new();
     leader.routes.set_has_vote(true);
-    leader.routes.set_voters(vec![peer("bridge")]);
-    for number in 0..40 {
-        leader.transport.suspect(&peer(&format!("slow-{number}")));
-    }
-    sleep(600 * MS).await;
-    assert_eq!(leader.routes.relayed().len(), 40);
+    leader.routes.set_voters(vec![peer("relay"), peer("queued-voter")]);
+    leader.transport.suspect(&peer("queued-learner"));
+    leader.transport.suspect(&peer("queued-voter"));
+    sleep(MS).await;
+
+    assert_eq!(leader.take_calls(), [call("queued-voter", Control, PING)]);
 }
 
 #[tokio::test(start_paused = true)]

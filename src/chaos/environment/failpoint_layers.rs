@@ -154,8 +154,8 @@ impl<T: Transport> Transport for FailpointTransport<T> {
         self.0.round_trip()
     }
 
-    fn is_in_handshake(&self, address: &str) -> bool {
-        self.0.is_in_handshake(address)
+    fn is_queued_for_handshake(&self, address: &str) -> bool {
+        self.0.is_queued_for_handshake(address)
     }
 
     async fn shutdown(&self) {

@@ -209,7 +209,7 @@ impl Connector {
         let handshake = match &host {
             None => Err(no_listener()),
             Some(host) => {
-                let _open = self.handshakes.begin(address);
+                let open = self.handshakes.begin(address);
                 let (sender, receiver) = oneshot::channel();
                 let (caller, address) =
                     (self.endpoint.identity.borrow().clone(), self.endpoint.address.clone());
@@ -223,7 +223,7 @@ impl Connector {
                     let _ = sender.send(handshake_result);
                 });
                 match receiver.await {
-                    Ok(handshake_result) => handshake_result,
+                    Ok(handshake_result) => handshake_result.inspect(|_| open.succeed()),
                     Err(_) if host.lost_power() => return pending().await,
                     Err(_) => Err(no_listener()),
                 }
@@ -301,8 +301,8 @@ impl Transport for SimTransport {
         self.round_trip.get()
     }
 
-    fn is_in_handshake(&self, address: &str) -> bool {
-        self.handshakes.contains(address)
+    fn is_queued_for_handshake(&self, address: &str) -> bool {
+        self.handshakes.is_queued(address)
     }
 
     async fn shutdown(&self) {

@@ -49,7 +49,7 @@ use crate::{
 
 /// The pause after a late answer, and after a commit notification (`pipeline.rs`).
 const PAUSE: Duration = Duration::from_millis(5);
-/// Pause per learner in the cluster: all of them together get 2,000 messages with entries a second.
+/// Pause per learner in the cluster: together they get 2,000 messages with entries a second, until the pause is at its longest.
 const PAUSE_PER_LEARNER: Duration = Duration::from_micros(500);
 /// With this many learners, the pause may last one heartbeat. After a longer one, a learner would look late, and get probes.
 const LEARNERS_FOR_LONGEST_PAUSE: u32 = 200;

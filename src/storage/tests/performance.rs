@@ -1,5 +1,5 @@
 //! Disk space, writes per second, and the latency of one write. The default run is short. To measure:
-//! `LEASEHOLD_STORAGE_PAIRS=1000000 cargo test --release --lib storage::tests::performance -- --nocapture`.
+//! `LEASEHOLD_STORAGE_PAIRS=1000000 cargo test --profile bench --lib storage::tests::performance -- --nocapture`.
 
 use std::{
     fs::{self, File},

@@ -174,7 +174,7 @@ async fn connect_to(
         shared.round_trip.note(dial_time);
     }
 
-    let _open = shared.handshakes.begin(address);
+    let open = shared.handshakes.begin(address);
     let identity = identity.borrow().clone();
     let within = settings.handshake_timeout;
     let failed = |detail| NotSentReason::Handshake { detail };
@@ -200,6 +200,7 @@ async fn connect_to(
             // Only members answer calls.
             certified.check(Role::Member, &callee.agent, security).map_err(failed)?;
         }
+        open.succeed();
         Ok((stream, certificate, callee))
     };
     let (stream, certificate, callee) = timeout(within, handshake)

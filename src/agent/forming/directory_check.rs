@@ -16,11 +16,12 @@
 //!    from which it asked, too. An agent whose own directory is a copy, and not newer, says nothing. An agent
 //!    knows its own question by the id of its start, because its address may have changed since.
 //!
-//! So a member asks the others before it starts its Raft node, and starts it only after so many have answered that they
-//! could be a quorum with it, or one of them that has a quorum, or after some seconds (`belonging/copy_check.rs`). Before that, it could do
-//! nothing useful.
-//! A single answer may come from a member that missed the same start. The others answer while they start themselves, from
-//! their own directories. A founder without a log answers from its promise.
+//! So a member asks the others before it starts its Raft node. A single answer may come from a member that missed the same
+//! start. So it waits until one that has a quorum has answered, or so many that they could be a quorum with it. Before
+//! that, it could do nothing useful. After 20 election timeouts, any one answer is enough (`belonging/copy_check.rs`).
+//!
+//! The others answer while they start themselves, from their own directories. A founder without a log answers from its
+//! promise.
 //!
 //! With evidence, the directory counts as lost. If a majority lives without this member, its agent comes back as a new
 //! member. Otherwise all members may have been moved to other disks at once, and if all became new members, the cluster

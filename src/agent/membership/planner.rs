@@ -54,11 +54,11 @@ pub(crate) struct MembershipPolicy {
     pub(crate) voters_wanted: usize,
     /// A member that answered within this time is reachable.
     pub(crate) reachable_within: Duration,
-    /// A learner replaces a voter that sends no answer at all for this long. At most `dead_after`.
+    /// A learner replaces a voter that sends no answer at all for this long. At most `dead_after`, and about 3 s by default.
     pub(crate) replace_after: Duration,
     /// Whether the agent has founders or members to join, and no discovery. Then `replace_after` applies only between durable agents.
     pub(crate) has_fixed_list: bool,
-    /// A voter that is silent for this long is dead. It is replaced, or the voters shrink.
+    /// A voter that is silent for this long is dead. It is replaced, or the voters shrink. 30 s by default.
     pub(crate) dead_after: Duration,
     /// A learner that is silent for this long is removed.
     pub(crate) forget_after: Duration,

@@ -10,8 +10,8 @@ use crate::{
 };
 
 /// A waiter leaves the queue if its future was not polled for this long. Otherwise a future that is never polled
-/// again would be granted the lease at its turn, and hold it for ever. This is longer than any single request of
-/// `acquisition.rs`.
+/// again would be granted the lease at its turn, and hold it for ever. Its renewals simply end, so a lease that it has
+/// got meanwhile expires. This is longer than any single request of `acquisition.rs`.
 const UNPOLLED_MAX: Duration = Duration::from_secs(15);
 /// A waiter is always renewed this many times after its last poll, because no future is polled while the machine is
 /// suspended.

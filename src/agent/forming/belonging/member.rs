@@ -12,8 +12,9 @@
 //!
 //! **Refused.** The only member of a cluster stops when its fixed list leads to another cluster, for the reason in `opening.rs`.
 //!
-//! An agent that has joined and has no log knows no voters. It has nothing to lose, and no cluster forms while it claims one. So it also
-//! starts again after mere silence, but only after a longer one than late answers explain.
+//! An agent that has joined and has no log knows no voters. It has nothing to lose, and no cluster forms while it claims one. So it
+//! starts again as soon as all listed hosts have answered, and none is a member. It also does so after mere silence, but only after a
+//! longer one than late answers explain.
 //!
 //! Rejected: continuing with the state of the survivors, which may lack the last grants; a marker file, which a container loses.
 

@@ -117,7 +117,8 @@ pub(crate) struct Stance {
     pub(crate) readiness: Readiness,
     /// The last token in the data directory, for the time before the replica has it.
     pub(crate) stored_token: Option<Token>,
-    /// Whether it may forget its cluster, because it hears no leader, and has nothing of it on a disk.
+    /// Whether it may forget its cluster, because it hears no leader, and has nothing of it on a disk. It may still
+    /// decide to wait, as for durable voters (`voters.rs`).
     pub(crate) may_forget: bool,
     /// Whether this founder has hints, and must first find out whether they lead to a cluster.
     pub(crate) looks_for_cluster: bool,

@@ -2,7 +2,8 @@
 //!
 //! Waiting until the agent is ready would close a circle: a cluster forms only when every listed replica answers, and a replica
 //! without an agent leaves the list only when the rollout goes on. Not waiting at all would stop all members before DNS lists a new one.
-//! So the gate opens when the agent is ready, or when it finds no working cluster that the rollout could harm.
+//! So the gate opens when the agent is ready, or when it finds no working cluster that the rollout could harm. Only a complete list
+//! can show that. Hints may miss a cluster, so with them the gate opens only when the agent is ready.
 //!
 //! It also opens when the agent takes part in a bootstrap: that cluster has no lease to protect, and its wait may last for minutes. A later
 //! agent must join first, which it can't during the wait. Otherwise the rollout would stop voters that can't hand their votes over yet.

@@ -4,8 +4,8 @@
 //! [`Outages`] tells a member with a flapping link from one that has gone to sleep, and from one that is back for good.
 //! [`TakenVotes`] slows the return of votes to a zone that fails again and again.
 //!
-//! The record outlasts terms and gaps in the leader's observation, because the faults that make members flap cause
-//! those, too.
+//! The record is only in the memory of the node that made it, so another leader starts with its own. But a node keeps it
+//! over terms and gaps in its observation, because the faults that make members flap cause those, too.
 //!
 //! # A zone that keeps failing
 //!

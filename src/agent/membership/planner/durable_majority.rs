@@ -12,7 +12,8 @@
 //!
 //! A durable agent counts whether it runs, has stopped or has crashed, so nothing depends on a message that announces a
 //! stop. The price is that a crashed durable agent can keep a vote from a healthy learner in memory. An operator's
-//! `leave`, `remove` and `promote` go before the rule.
+//! `leave`, `remove` and `promote` go before the rule. A silent agent also stops counting when discovery no longer lists
+//! it, because then it is not expected back.
 //!
 //! Rejected: no vote in memory beside three durable agents. With two agents in memory, they would survive one failure
 //! instead of two.

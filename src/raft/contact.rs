@@ -73,10 +73,11 @@ impl Consensus {
         if self.has_vote() { Duration::ZERO } else { self.connect_allowance() }
     }
 
-    /// Whether this node has just begun to lead a large cluster, so that the members may not have accepted its connections yet.
-    pub(crate) fn is_dialling_members(&self) -> bool {
+    /// Whether a member can't have answered this new leader yet, because it waits for its turn among many handshakes.
+    pub(crate) fn is_connecting_to(&self, address: &str) -> bool {
         let leads_for = self.with_voters(|elections, now, term, _| elections.peers.leads_for(now, term));
-        self.leadership().is_leader && leads_for < self.connect_allowance().min(DIAL_TIME)
+        let is_dialling = leads_for < self.connect_allowance().min(DIAL_TIME);
+        is_dialling || self.transport.is_queued_for_handshake(address)
     }
 
     /// For how long this node's replica has lacked an entry that the leader called committed.

@@ -141,12 +141,11 @@ impl Meetings {
             ..Members::default()
         };
 
-        let is_dialling = consensus.is_dialling_members();
         for (node, seat) in consensus.membership().members {
             members.is_voter |= node == self.node_id && seat.is_voter;
 
             // Only the leader knows which members answer, and a new one doesn't know it before their handshakes.
-            let may_yet_answer = || is_dialling || self.transport.is_queued_for_handshake(&seat.member.addr);
+            let may_yet_answer = || consensus.is_connecting_to(&seat.member.addr);
             let answers = replication
                 .get(&node)
                 .is_none_or(|state| state.last_ack_age.map_or_else(may_yet_answer, is_recent));

@@ -8,7 +8,7 @@
 //! delay a request that has been sent: see `request_faults.rs`.
 //!
 //! A successor may need a ttl or more until it writes, and most sites may be those of leases that no other agent wants. So a *long
-//! pause* chooses a lease instead of a site.
+//! pause* first chooses the holder of a contended lease.
 
 mod request_faults;
 mod requests;
@@ -60,6 +60,8 @@ const SUCCESSOR_TIME: Duration = Duration::from_millis(500);
 const HANDOVER_TIME: Duration = Duration::from_millis(1_500);
 /// A long pause outlasts the lease by this time at least.
 const LONG_PAUSE_EXCESS_MIN: Duration = Duration::from_secs(3);
+/// A long pause begins this long before its group, so that it also goes before that group's late requests.
+const LONG_PAUSE_HEAD_START: Duration = HEAD_START.saturating_mul(2);
 /// How often a long pause looks for a holder.
 const HOLDER_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -84,23 +86,32 @@ pub(super) fn random_faults(seed: u64, agents: usize, span: Duration) -> Vec<Sch
     // Some programs write only once after a grant. But a swarm may allow no other grant, and a correct program must get to write.
     let hits_first_write = rng.below(4) == 0 && !has_swarm;
     let mut at = Duration::from_millis(if hits_first_write { 0 } else { rng.between(1_000, 3_000) });
-
-    // A long pause needs most of the fault time, so it gets the first turn. The faults of a swarm might keep its successor away.
-    if !hits_first_write && !has_swarm && at + WRITE_TIME < span {
-        let start = at - 2 * HEAD_START;
-        faults.push(ScheduledFault::new(start, LONG_PAUSE_EXCESS_MIN.min(span - start), Fault::LongPause));
-    }
-
+    // The faults of a swarm might keep the successor of a long pause away.
+    let mut may_pause_long = !hits_first_write && !has_swarm;
     while at + WRITE_TIME < span {
         let (fault, duration_ms) = match rng.below(6) {
             0 => (Fault::CrashAfterCheck, rng.between(20, 500)),
             1 => (Fault::CrashAfterCheck, rng.between(500, 5_000)),
             _ => (Fault::PauseAfterCheck, rng.between(3_000, 6_000)),
         };
-        let sequence = match fault {
+        let mut sequence = match fault {
             Fault::PauseAfterCheck => vec![Fault::PauseUntilSuccessor, Fault::PauseUntilSuccessor, fault],
             _ => vec![fault],
         };
+
+        // A long pause may need most of the fault time, so only the first group has one, and it goes first. It replaces that group's
+        // plain pause, so that the short pauses keep their share of the time.
+        if std::mem::take(&mut may_pause_long)
+            && sequence.pop_if(|last| *last == Fault::PauseAfterCheck).is_some()
+        {
+            let start = at - LONG_PAUSE_HEAD_START;
+            faults.push(ScheduledFault::new(
+                start,
+                LONG_PAUSE_EXCESS_MIN.min(span - start),
+                Fault::LongPause,
+            ));
+        }
+
         for (place, fault) in (0..).zip(sequence) {
             let start = at + Duration::from_millis(place);
             faults.push(ScheduledFault::new(
@@ -152,13 +163,15 @@ pub(super) async fn run(
         for_at_most(duration, Fault::Pause(Target::Agent(agent)))
     };
 
-    let choice = sim.seed().wrapping_add(number as u64);
     if scheduled.fault == Fault::LongPause {
-        let Ok((agent, lease)) = runtime::timeout(left(), choose_lease(sim, &mut rng)).await else { return };
+        let Ok(agent) = runtime::timeout(left(), choose_holder(sim, &mut rng)).await else { return };
         let ttl = aim.steps.borrow().longest_ttl_of(agent);
 
-        // A holder without an await in that time is paused where it is.
-        receive_within(SITE_WAIT.min(left()), aim.arm(choice, Some(lease), &mut rng, sim.now())).await;
+        // A holder that doesn't make the step in that time is paused where it is.
+        let hit = aim.steps.borrow_mut().expect_holder(Some(agent), &mut rng, sim.now());
+        receive_within(SITE_WAIT.min(left()), hit).await;
+        sim.sleep(STEP_TIME).await;
+
         let duration = time_until_grant(sim, ttl).saturating_add(scheduled.duration.max(ttl * 3 / 2));
         inject(for_at_most(duration, Fault::Pause(Target::Agent(agent)))).await;
         sim.sleep(SUCCESSOR_TIME).await;
@@ -167,7 +180,7 @@ pub(super) async fn run(
 
     if scheduled.fault != Fault::PauseUntilSuccessor {
         drop(turn);
-        let hit = aim.arm(choice, None, &mut rng, sim.now());
+        let hit = aim.arm(sim.seed().wrapping_add(number as u64), &mut rng, sim.now());
         let Some((agent, ttl)) = receive_within(left(), hit).await else { return };
         let plain = match scheduled.fault {
             Fault::CrashAfterCheck => for_at_most(scheduled.duration, Fault::Crash(Target::Agent(agent))),
@@ -176,7 +189,7 @@ pub(super) async fn run(
         return inject(plain).await;
     }
 
-    let hit = aim.steps.borrow_mut().expect_holder(&mut rng, sim.now());
+    let hit = aim.steps.borrow_mut().expect_holder(None, &mut rng, sim.now());
     let Some(holder) = receive_within(left(), hit).await else { return };
     sim.sleep(STEP_TIME).await;
     let pause = inject(pause_beyond_ttl(holder.agent, holder.ttl));
@@ -198,8 +211,8 @@ pub(super) async fn run(
     aim.busy_until.set(None);
 }
 
-/// Waits until a lease is held. Returns one, with its agent.
-async fn choose_lease(sim: &Sim, rng: &mut Rng) -> (usize, LeaseKey) {
+/// Waits until a lease is held. Returns the agent of one holder.
+async fn choose_holder(sim: &Sim, rng: &mut Rng) -> usize {
     loop {
         let mut contended = BTreeSet::new();
         sim.recorder().write(|history| {
@@ -210,9 +223,9 @@ async fn choose_lease(sim: &Sim, rng: &mut Rng) -> (usize, LeaseKey) {
             }
         });
 
-        let chosen = sim.aim().steps.borrow().choose_lease(&contended, rng);
+        let chosen = sim.aim().steps.borrow().choose_holder(&contended, rng);
         match chosen {
-            Some(lease) => return lease,
+            Some(agent) => return agent,
             None => sim.sleep(HOLDER_INTERVAL).await,
         }
     }
@@ -292,8 +305,6 @@ struct Site {
 /// A fault that waits for its await.
 struct ArmedFault {
     choice: u64,
-    /// If there is one, the fault takes any site of this lease, and no other.
-    lease: Option<LeaseKey>,
     /// In tasks of tokio, it chooses among this many first awaits. The later ones are mostly those of unrelated tasks.
     task_awaits: u64,
     since: Duration,
@@ -349,17 +360,11 @@ impl Aim {
         steps.handle_grant(agent, identity, name, check)
     }
 
-    fn arm(
-        &self,
-        choice: u64,
-        lease: Option<LeaseKey>,
-        rng: &mut Rng,
-        since: Duration,
-    ) -> oneshot::Receiver<(usize, Duration)> {
+    fn arm(&self, choice: u64, rng: &mut Rng, since: Duration) -> oneshot::Receiver<(usize, Duration)> {
         let (hit, receiver) = oneshot::channel();
         self.sites.borrow_mut().iter_mut().for_each(|site| site.runs = 0);
         let task_awaits = [2, 4, AWAITS_MAX][rng.below(3) as usize];
-        self.armed.replace(Some(ArmedFault { choice, lease, task_awaits, since, hit }));
+        self.armed.replace(Some(ArmedFault { choice, task_awaits, since, hit }));
         receiver
     }
 
@@ -385,11 +390,7 @@ impl Aim {
         site.awaits = site.awaits.max(position + 1);
 
         let is_hit = |fault: &mut ArmedFault| {
-            let is_site = match fault.lease {
-                Some(lease) => lease == check.lease,
-                None => fault.choice % count == index as u64 || now >= fault.since + SITE_WAIT,
-            };
-            if !is_site {
+            if fault.choice % count != index as u64 && now < fault.since + SITE_WAIT {
                 return false;
             }
             site.runs += u64::from(position == 0);

@@ -107,7 +107,7 @@ impl FaultPlan {
     /// [`Lease::guard`](crate::Lease::guard). Its crashes run no [destructors](Self#destructors). Every third seed also has the
     /// faults of a [swarm](Self::swarm) for processes, links, clocks and disks.
     ///
-    /// A paused holder wakes up [between the first steps of its successor](Fault::PauseUntilSuccessor), or seconds later. Half of the
+    /// A paused holder wakes up [between the first steps of its successor](Fault::PauseUntilSuccessor), or seconds later. A third of the
     /// seeds begin with [a pause of 2.5 ttls](Fault::LongPause).
     ///
     /// A workload with a [`Remote`](super::Remote) also gets [late requests](Fault::LateRequest) and [lost answers](Fault::LostAnswer).

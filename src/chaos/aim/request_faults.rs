@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use super::{
-    SITE_WAIT, SUCCESSOR_TIME, WRITE_TIME, end_early, receive_within,
+    LONG_PAUSE_HEAD_START, SITE_WAIT, SUCCESSOR_TIME, WRITE_TIME, end_early, receive_within,
     requests::{HeldRequest, SuccessorRequest},
     time_until_grant,
 };
@@ -50,20 +50,23 @@ pub(in crate::chaos) fn random_request_faults(
         }
     };
 
-    // Each group of aimed faults ends with a plain pause or a crash.
-    for last in
-        others.iter().filter(|other| matches!(other.fault, Fault::PauseAfterCheck | Fault::CrashAfterCheck))
-    {
+    // Each group of aimed faults has one plain pause, crash or long pause.
+    let group_starts = others.iter().filter_map(|other| match other.fault {
+        Fault::PauseAfterCheck | Fault::CrashAfterCheck => Some(other.start),
+        Fault::LongPause => Some(other.start + LONG_PAUSE_HEAD_START),
+        _ => None,
+    });
+    for start in group_starts {
         for _ in 0..rng.below(4).max(rng.below(4)) {
-            add(last.start.saturating_sub(HEAD_START), rng.between(3_000, 6_000), Fault::LateRequest);
+            add(start.saturating_sub(HEAD_START), rng.between(3_000, 6_000), Fault::LateRequest);
         }
         if rng.below(3) == 0 {
-            add(last.start, rng.between(3_000, 6_000), Fault::LostAnswer);
+            add(start, rng.between(3_000, 6_000), Fault::LostAnswer);
         }
 
         // Another third of the seeds has a swarm. Cuts in all seeds would often leave no majority that passes a lease on.
         if seed % 3 == 1 && rng.below(2) == 0 {
-            add(last.start, rng.between(500, 8_000), random_cut(&mut rng, agents));
+            add(start, rng.between(500, 8_000), random_cut(&mut rng, agents));
         }
     }
     faults

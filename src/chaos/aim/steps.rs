@@ -74,8 +74,8 @@ pub(super) struct Hit {
 }
 
 enum Goal {
-    /// Any holder at this step. Without a step, or if it doesn't come, at another one.
-    Holder { step: Option<Step>, since: Duration, misses: u64 },
+    /// Any holder at this step. Without a step, or if it doesn't come, at another one. With an agent, only its holders count.
+    Holder { agent: Option<usize>, step: Option<Step>, since: Duration, misses: u64 },
     /// The next holder of one of these names.
     Successor { names: Vec<Option<Name>>, lease: Option<LeaseKey>, place: SuccessorPlace },
 }
@@ -103,13 +103,18 @@ pub(in crate::chaos) struct Steps {
 }
 
 impl Steps {
-    pub(super) fn expect_holder(&mut self, rng: &mut Rng, now: Duration) -> oneshot::Receiver<Hit> {
+    pub(super) fn expect_holder(
+        &mut self,
+        agent: Option<usize>,
+        rng: &mut Rng,
+        now: Duration,
+    ) -> oneshot::Receiver<Hit> {
         let chosen = self.choose_step(rng);
 
         // If the awaits of a job take no time, the whole job is one step before an idle time.
         let is_at_first_poll = chosen.is_none_or(|(_, wait)| wait >= IDLE_TIME) && rng.below(2) == 0;
         let step = chosen.map(|(step, _)| step);
-        self.wait_for(Goal::Holder { step, since: now, misses: 0 }, is_at_first_poll)
+        self.wait_for(Goal::Holder { agent, step, since: now, misses: 0 }, is_at_first_poll)
     }
 
     /// A step of a loop, and the wait after it.
@@ -161,12 +166,8 @@ impl Steps {
         receiver
     }
 
-    /// A lease that is held, and its agent. One with a `contended` name is preferred, because it will have a successor.
-    pub(super) fn choose_lease(
-        &self,
-        contended: &BTreeSet<Name>,
-        rng: &mut Rng,
-    ) -> Option<(usize, LeaseKey)> {
+    /// The agent of a holder. One with a `contended` name is preferred, because it will have a successor.
+    pub(super) fn choose_holder(&self, contended: &BTreeSet<Name>, rng: &mut Rng) -> Option<usize> {
         let is_contended = |holder: &&Holder| {
             let name = self.leases.get(&holder.lease).and_then(|granted| granted.name.as_ref());
             name.is_some_and(|name| contended.contains(name))
@@ -176,7 +177,7 @@ impl Steps {
             holders.extend(&self.holders);
         }
         let holder = holders.get(rng.below(holders.len().max(1) as u64) as usize)?;
-        Some((holder.agent, holder.lease))
+        Some(holder.agent)
     }
 
     pub(super) fn longest_ttl_of(&self, agent: usize) -> Duration {
@@ -321,8 +322,9 @@ impl Goal {
     fn is_reached(&mut self, holder: &Holder, now: Duration) -> bool {
         let is_step = holder.stepped_at == now;
         match self {
+            Self::Holder { agent: Some(agent), .. } if *agent != holder.agent => false,
             Self::Holder { step: None, since, .. } => is_step || now >= *since + SITE_WAIT,
-            Self::Holder { step: Some(step), since, misses } => {
+            Self::Holder { step: Some(step), since, misses, .. } => {
                 *misses += u64::from(now >= *since + SITE_WAIT);
                 is_step && holder.step == *step || *misses > AWAITS_MAX
             }

@@ -323,7 +323,10 @@ impl Diagnose for Hindrance {
             Self::OtherClusterName => text!["it doesn't have the cluster name of this agent"],
 
             Self::ThisAgentIsUnlisted => text!["discovery doesn't list this agent"],
-            Self::SecondaryHost => text!["no IPv6 address counts, because its name also has IPv4 addresses"],
+            Self::SecondaryHost => {
+                text!["its name also has IPv4 addresses, so none of its IPv6 addresses counts"]
+                    .help(text!["give every agent an IPv4 record, or give none of them one"])
+            }
             Self::ListLacksThisAgent => text!["its list lacks this agent"],
             Self::OtherListing => text!["discovery lists other agents for it than for this one"],
 

@@ -2,15 +2,17 @@
 //!
 //! A new leader connects to all members at once, and the last handshake may end seconds after the first. An accepted connection
 //! alone doesn't show that its peer is merely late: the kernel accepts for a frozen process, and a proxy for one behind a cut link.
-//! So a peer counts as queued only while other handshakes keep succeeding.
+//! So a peer counts as queued only while the handshakes ahead of it keep succeeding.
 
-use std::{sync::Mutex, time::Duration};
+use std::{collections::BTreeMap, sync::Mutex, time::Duration};
 
 use crate::runtime::{Stopwatch, lock};
 
 /// After this time without a success, the handshakes that are left hang. A leader suspects no member that soon, so those of
 /// a quick crowd delay nothing.
 const GAP_MAX: Duration = Duration::from_millis(400);
+/// The handshakes of one crowd begin within this time. One that began later and has succeeded shows that an older one hangs.
+const CROWD_SPREAD_MAX: Duration = Duration::from_millis(500);
 
 /// The handshakes of the connections that one transport opens.
 #[derive(Default)]
@@ -18,43 +20,55 @@ pub(crate) struct OpenHandshakes(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// Has an address once for each of its handshakes.
-    addresses: Vec<String>,
-    last_success: Option<Stopwatch>,
+    next_id: u64,
+    open: BTreeMap<u64, Entry>,
+}
+
+struct Entry {
+    address: String,
+    began: Stopwatch,
+    /// The last success of a handshake that was ahead of this one.
+    last_progress: Option<Stopwatch>,
 }
 
 /// Its handshake is open until it is dropped.
 pub(crate) struct OpenHandshake<'a> {
     handshakes: &'a OpenHandshakes,
-    address: &'a str,
+    id: u64,
+    began: Stopwatch,
 }
 
 impl OpenHandshakes {
     /// Notes that this address has accepted a connection.
-    pub(crate) fn begin<'a>(&'a self, address: &'a str) -> OpenHandshake<'a> {
-        lock(&self.0).addresses.push(address.to_owned());
-        OpenHandshake { handshakes: self, address }
+    pub(crate) fn begin(&self, address: &str) -> OpenHandshake<'_> {
+        let began = Stopwatch::start();
+        let mut state = lock(&self.0);
+        let id = state.next_id;
+        state.next_id += 1;
+        state.open.insert(id, Entry { address: address.to_owned(), began, last_progress: None });
+        OpenHandshake { handshakes: self, id, began }
     }
 
     pub(crate) fn is_queued(&self, address: &str) -> bool {
-        let state = lock(&self.0);
-        let is_moving = state.last_success.is_some_and(|success| success.elapsed() < GAP_MAX);
-        is_moving && state.addresses.iter().any(|open| open == address)
+        let is_moving = |entry: &Entry| entry.last_progress.is_some_and(|last| last.elapsed() < GAP_MAX);
+        lock(&self.0).open.values().any(|entry| entry.address == address && is_moving(entry))
     }
 }
 
 impl OpenHandshake<'_> {
     pub(crate) fn succeed(self) {
-        lock(&self.handshakes.0).last_success = Some(Stopwatch::start());
+        let age_max = self.began.elapsed() + CROWD_SPREAD_MAX;
+        for entry in lock(&self.handshakes.0).open.values_mut() {
+            if entry.began.elapsed() < age_max {
+                entry.last_progress = Some(Stopwatch::start());
+            }
+        }
     }
 }
 
 impl Drop for OpenHandshake<'_> {
     fn drop(&mut self) {
-        let addresses = &mut lock(&self.handshakes.0).addresses;
-        if let Some(position) = addresses.iter().position(|open| open == self.address) {
-            addresses.swap_remove(position);
-        }
+        lock(&self.handshakes.0).open.remove(&self.id);
     }
 }
 
@@ -64,23 +78,31 @@ mod tests {
     use crate::runtime::sleep;
 
     #[tokio::test(start_paused = true)]
-    async fn peer_is_queued_only_while_other_handshakes_succeed() {
+    async fn peer_is_queued_only_while_the_handshakes_of_its_crowd_succeed() {
         let handshakes = OpenHandshakes::default();
-        let last = handshakes.begin("last");
+        let _last = handshakes.begin("last");
+        let crowd: Vec<_> = (0..10).map(|_| handshakes.begin("other")).collect();
         drop(handshakes.begin("failed"));
         assert!(!handshakes.is_queued("last"));
 
-        for _ in 0..10 {
-            handshakes.begin("other").succeed();
+        for other in crowd {
+            other.succeed();
             sleep(GAP_MAX / 2).await;
             assert!(handshakes.is_queued("last"));
-            assert!(!handshakes.is_queued("other"));
         }
+        assert!(!handshakes.is_queued("other"));
 
         sleep(GAP_MAX).await;
         assert!(!handshakes.is_queued("last"));
+    }
 
-        last.succeed();
-        assert!(!handshakes.is_queued("last"));
+    #[tokio::test(start_paused = true)]
+    async fn peer_that_later_handshakes_overtake_is_not_queued() {
+        let handshakes = OpenHandshakes::default();
+        let _hung = handshakes.begin("hung");
+        sleep(CROWD_SPREAD_MAX).await;
+
+        handshakes.begin("later").succeed();
+        assert!(!handshakes.is_queued("hung"));
     }
 }

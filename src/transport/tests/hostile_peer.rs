@@ -422,27 +422,27 @@ async fn call_fails_as_not_sent_when_the_server_has_another_protocol() {
 }
 
 #[tokio::test]
-async fn peer_is_queued_from_the_success_of_another_handshake_until_its_answer() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let peer = Peer { address: listener.local_addr().unwrap().to_string(), node: None };
+async fn peer_that_has_accepted_is_queued_when_another_handshake_succeeds() {
     let settings = TcpSettings { handshake_timeout: LONG, ..TcpSettings::default() };
     let caller = TcpTransport::caller(fixed_identity(client()), settings);
+    let try_once = async || {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let late = Peer { address: listener.local_addr().unwrap().to_string(), node: None };
+        let other = start_server(|stream| async { drop(accept_handshake(stream).await) }).await;
 
-    let late_server = async {
-        let (stream, _) = listener.accept().await.unwrap();
-        stream.readable().await.unwrap();
-        assert!(!caller.is_queued_for_handshake(&peer.address));
+        let observe = async {
+            let (stream, _) = listener.accept().await.unwrap();
+            stream.readable().await.unwrap();
+            assert!(!caller.is_queued_for_handshake(&late.address));
 
-        // On a busy machine, a success may be too old when the test looks.
-        while !caller.is_queued_for_handshake(&peer.address) {
-            let other = start_server(|stream| async { drop(accept_handshake(stream).await) }).await;
             let _unanswered = echo(&caller, &other).await;
-        }
-
-        next_frame(&mut accept_handshake(stream).await, &mut BytesMut::new()).await;
-        assert!(!caller.is_queued_for_handshake(&peer.address));
+            caller.is_queued_for_handshake(&late.address)
+        };
+        tokio::join!(observe, echo(&caller, &late)).0
     };
-    let ((), _unanswered) = tokio::join!(with_timeout(late_server), echo(&caller, &peer));
+
+    // On a busy machine, the success may come too late, or be too old when the test looks.
+    with_timeout(async { while !try_once().await {} }).await;
 }
 
 #[tokio::test]

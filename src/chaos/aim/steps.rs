@@ -109,7 +109,7 @@ impl Steps {
         rng: &mut Rng,
         now: Duration,
     ) -> oneshot::Receiver<Hit> {
-        let chosen = self.choose_step(rng);
+        let chosen = self.choose_step(agent, rng);
 
         // If the awaits of a job take no time, the whole job is one step before an idle time.
         let is_at_first_poll = chosen.is_none_or(|(_, wait)| wait >= IDLE_TIME) && rng.below(2) == 0;
@@ -117,9 +117,14 @@ impl Steps {
         self.wait_for(Goal::Holder { agent, step, since: now, misses: 0 }, is_at_first_poll)
     }
 
-    /// A step of a loop, and the wait after it.
-    fn choose_step(&self, rng: &mut Rng) -> Option<(Step, Duration)> {
+    /// A step of a loop, and the wait after it. With an agent, it is one that a holder there has made.
+    fn choose_step(&self, agent: Option<usize>, rng: &mut Rng) -> Option<(Step, Duration)> {
         let mut steps: Vec<_> = self.visits.iter().filter(|(_, visit)| visit.is_in_loop).collect();
+        if let Some(agent) = agent {
+            let holders = || self.holders.iter().filter(|holder| holder.agent == agent);
+            steps.retain(|(step, _)| holders().any(|holder| holder.made_steps.contains(step)));
+        }
+
         // The other leases may be the library's own, such as the presence of a shard worker.
         if steps.iter().any(|(step, _)| step.check.is_some()) {
             steps.retain(|(step, _)| step.check.is_some());

@@ -221,7 +221,7 @@ impl SearchTurn {
         // The peer may get a vote while its search waits.
         loop {
             let voters_changed = self.routes.voters_changed.notified();
-            if lock(&self.routes.state).is_voter(&self.address) {
+            if self.routes.is_voter(&self.address) {
                 return None;
             }
             if let Either::First(permit) = runtime::select2(permit.as_mut(), voters_changed).await {

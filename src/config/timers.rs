@@ -34,9 +34,9 @@
 //! | the members answer the check for an old copy: `answer_time` | 550 ms | `directory_check.rs` |
 //! | that check waits for a majority: `PATIENCE_ELECTIONS` | 11 s | `belonging/copy_check.rs` |
 //!
-//! Three intervals are the reverse, so never lengthen them. The pause between a member's rounds (1.1 s, `belonging/member.rs`) and
-//! `RARE_INTERVAL` (5 s, `belonging/contacts.rs`) delay the meeting of two clusters. A disk snapshot that is younger than
-//! `START_NUMBER_INTERVAL` (10 min, `directory_check.rs`) may still have the present start number.
+//! Four intervals are the reverse, so never lengthen them. The pause between a member's rounds (1.1 s, `belonging/member.rs`),
+//! `RARE_INTERVAL` (5 s, `belonging/contacts.rs`) and `TURN_INTERVAL` (5 s, `belonging/sampling.rs`) delay the meeting of two clusters.
+//! A disk snapshot that is younger than `START_NUMBER_INTERVAL` (10 min, `directory_check.rs`) may still have the present start number.
 //!
 //! **These decide about progress (rule L11).** Suspecting a peer and giving up on its answer are two different times. The first
 //! is short, and grows with what was measured: a round trip R, and a sync S. The second is [`ANSWER_TIME_MAX`].
@@ -55,6 +55,7 @@
 //! | an acquire without a turn is refused; a client leaves an agent that refuses all | 1.5 s; 5 s | `admission/mod.rs`, `admission/concurrency_limit.rs` |
 //! | a learner allows for the handshakes of a new leader, before it asks others | 50 ms for each member beyond 16, up to 5 s | `raft/contact.rs` |
 //! | a relay is looked for | when one of the above suspects a peer, unless that is a learner in a queue of handshakes; at most 12 times a second, except for voters and a leader's first search | `agent/relay/routes.rs` |
+//! | that search asks the relays | after 100 ms for Raft or a voter; otherwise after 1 s, and the end of the direct handshake | `agent/relay/search.rs` |
 //! | a replica counts as behind, or as cut off | 1 s + 2 R, 2.2 s + 2 R | `agent/requests/replica_state.rs` |
 //! | a slow leader hands over; one whose state machine hangs | 3 s; 1.5 s + 4 (R + S) | `agent/handover/reasons.rs` |
 //! | a slow leader whose links flap hands over | when 33 of 64 probes have had no answer for 3 s + R | `raft/elections/peers.rs` |

@@ -9,7 +9,10 @@ use super::{
     disk_monitor::DiskDelay,
     elections::{Elections, PeerDelay, VoterSets},
 };
-use crate::types::{Moment, NodeId};
+use crate::{
+    transport::HandshakeState,
+    types::{Moment, NodeId},
+};
 
 /// The time for each handshake of a new leader. One with TLS takes a few milliseconds, so this allows for a much slower machine.
 const TIME_PER_HANDSHAKE: Duration = Duration::from_millis(50);
@@ -77,7 +80,7 @@ impl Consensus {
     pub(crate) fn is_connecting_to(&self, address: &str) -> bool {
         let leads_for = self.with_voters(|elections, now, term, _| elections.peers.leads_for(now, term));
         let is_dialling = leads_for < self.connect_allowance().min(DIAL_TIME);
-        is_dialling || self.transport.is_queued_for_handshake(address)
+        is_dialling || self.transport.handshake_state(address) == HandshakeState::Queued
     }
 
     /// For how long this node's replica has lacked an entry that the leader called committed.

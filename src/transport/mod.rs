@@ -75,6 +75,7 @@ pub use self::{error::BindError, in_process::InProcessNetwork, tcp::StreamNetwor
 pub(crate) use self::{
     error::{CallError, NotSentReason, RequestRefusal},
     lan::Lan,
+    open_handshakes::HandshakeState,
     security::Security,
     tcp::{Resolver, TcpSettings, TcpTransport},
 };
@@ -301,10 +302,10 @@ pub(crate) trait Transport: Send + Sync + 'static {
         Duration::ZERO
     }
 
-    /// Whether this address has accepted a connection, and its handshake waits behind others (`open_handshakes.rs`).
-    fn is_queued_for_handshake(&self, address: &str) -> bool {
+    /// Whether this address has accepted a connection whose handshake has not ended (`open_handshakes.rs`).
+    fn handshake_state(&self, address: &str) -> HandshakeState {
         let _ = address;
-        false
+        HandshakeState::None
     }
 
     /// The caller misses an answer of this peer. A transport that knows other ways to it tries them.

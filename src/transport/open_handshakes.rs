@@ -14,6 +14,22 @@ const GAP_MAX: Duration = Duration::from_millis(400);
 /// The handshakes of one crowd begin within this time. One that began later and has succeeded shows that an older one hangs.
 const CROWD_SPREAD_MAX: Duration = Duration::from_millis(500);
 
+/// Whether a transport waits for the handshake of a peer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum HandshakeState {
+    None,
+    /// The peer has accepted the connection. It may be busy, or hang.
+    Open,
+    /// The same, and the handshakes ahead of it keep succeeding.
+    Queued,
+}
+
+impl HandshakeState {
+    pub(crate) fn is_open(self) -> bool {
+        self != Self::None
+    }
+}
+
 /// The handshakes of the connections that one transport opens.
 #[derive(Default)]
 pub(crate) struct OpenHandshakes(Mutex<State>);
@@ -49,9 +65,19 @@ impl OpenHandshakes {
         OpenHandshake { handshakes: self, id, began }
     }
 
-    pub(crate) fn is_queued(&self, address: &str) -> bool {
-        let is_moving = |entry: &Entry| entry.last_progress.is_some_and(|last| last.elapsed() < GAP_MAX);
-        lock(&self.0).open.values().any(|entry| entry.address == address && is_moving(entry))
+    pub(crate) fn state(&self, address: &str) -> HandshakeState {
+        let state = lock(&self.0);
+        let entries = state.open.values().filter(|entry| entry.address == address);
+        entries.map(Entry::state).max().unwrap_or(HandshakeState::None)
+    }
+}
+
+impl Entry {
+    fn state(&self) -> HandshakeState {
+        match self.last_progress {
+            Some(last) if last.elapsed() < GAP_MAX => HandshakeState::Queued,
+            _ => HandshakeState::Open,
+        }
     }
 }
 
@@ -83,17 +109,17 @@ mod tests {
         let _last = handshakes.begin("last");
         let crowd: Vec<_> = (0..10).map(|_| handshakes.begin("other")).collect();
         drop(handshakes.begin("failed"));
-        assert!(!handshakes.is_queued("last"));
+        assert_eq!(handshakes.state("last"), HandshakeState::Open);
 
         for other in crowd {
             other.succeed();
             sleep(GAP_MAX / 2).await;
-            assert!(handshakes.is_queued("last"));
+            assert_eq!(handshakes.state("last"), HandshakeState::Queued);
         }
-        assert!(!handshakes.is_queued("other"));
+        assert_eq!(handshakes.state("other"), HandshakeState::None);
 
         sleep(GAP_MAX).await;
-        assert!(!handshakes.is_queued("last"));
+        assert_eq!(handshakes.state("last"), HandshakeState::Open);
     }
 
     #[tokio::test(start_paused = true)]
@@ -103,6 +129,6 @@ mod tests {
         sleep(CROWD_SPREAD_MAX).await;
 
         handshakes.begin("later").succeed();
-        assert!(!handshakes.is_queued("hung"));
+        assert_eq!(handshakes.state("hung"), HandshakeState::Open);
     }
 }

@@ -49,7 +49,7 @@ use self::{
 #[cfg(feature = "http")]
 pub(crate) use self::{packet_size::limit_packet_size, stream::accept_http};
 use super::{
-    ConnectionClass, Handler, LocalIdentity, Method, Payload, Peer, Security, Transport,
+    ConnectionClass, Handler, HandshakeState, LocalIdentity, Method, Payload, Peer, Security, Transport,
     call::{CallProgress, check_size, complete_call},
     error::{BindError, CallError, NotSentReason},
     lookups::Lookups,
@@ -334,8 +334,8 @@ impl Transport for TcpTransport {
         self.shared.round_trip.get()
     }
 
-    fn is_queued_for_handshake(&self, address: &str) -> bool {
-        self.shared.handshakes.is_queued(address)
+    fn handshake_state(&self, address: &str) -> HandshakeState {
+        self.shared.handshakes.state(address)
     }
 
     #[cfg(feature = "tls")]

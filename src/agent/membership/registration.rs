@@ -331,8 +331,9 @@ impl Registration {
                 }
                 Ok(Err(error)) => Hindrance::Failed(error.to_string()),
                 Err(error) => {
-                    // A refusal comes from an agent that is still starting.
-                    if !error.is_refusal() {
+                    // A refusal comes from an agent that is still starting. And a roll call would replace a silent host by a new
+                    // one, whose handshake would take as long.
+                    if !error.is_refusal() && !self.transport.handshake_state(&address).is_open() {
                         self.live.belonging.handle_silence(&address);
                     }
                     Hindrance::Failed(error.reason())

@@ -42,8 +42,8 @@ use crate::{
     rpc::{BOOTSTRAP, CHECK_DIRECTORY, MEET, REQUEST},
     runtime::{self, Either, Tasks, watch},
     transport::{
-        CallError, ConnectionClass, Handler, LocalIdentity, Method, NotSentReason, Payload, Peer, Transport,
-        error::NoResponseReason,
+        CallError, ConnectionClass, Handler, HandshakeState, LocalIdentity, Method, NotSentReason, Payload,
+        Peer, Transport, error::NoResponseReason,
     },
 };
 
@@ -142,14 +142,15 @@ impl Transport for RelayingTransport {
         result
     }
 
-    fn is_queued_for_handshake(&self, address: &str) -> bool {
-        self.direct.is_queued_for_handshake(address)
+    fn handshake_state(&self, address: &str) -> HandshakeState {
+        self.direct.handshake_state(address)
     }
 
     fn suspect(&self, peer: &Peer) {
         // The handshakes of relays would make a queued peer later still. The caller suspects it again if it stays silent. But rule
         // L11 needs the way to a voter at once.
-        if self.is_queued_for_handshake(&peer.address) && !self.routes.is_voter(&peer.address) {
+        let is_queued = self.handshake_state(&peer.address) == HandshakeState::Queued;
+        if is_queued && !self.routes.is_voter(&peer.address) {
             return;
         }
 

@@ -221,7 +221,7 @@ impl SearchTurn {
         // The peer may get a vote while its search waits.
         loop {
             let voters_changed = self.routes.voters_changed.notified();
-            if self.routes.is_voter(&self.address) {
+            if self.is_for_voter() {
                 return None;
             }
             if let Either::First(permit) = runtime::select2(permit.as_mut(), voters_changed).await {
@@ -233,6 +233,11 @@ impl SearchTurn {
     /// Whether the agent that searches is a voter.
     pub(super) fn is_of_voter(&self) -> bool {
         lock(&self.routes.state).has_vote
+    }
+
+    /// Whether the peer is a voter.
+    pub(super) fn is_for_voter(&self) -> bool {
+        self.routes.is_voter(&self.address)
     }
 
     /// The agents to ask: the present relay, and a few others.

@@ -1,7 +1,7 @@
 //! The search for the best way to a peer: pings, directly and through a few other agents. The direct way wins unless it is much slower.
 //!
 //! On a slow machine every answer is late, and the searches must not make it slower. So a search uses open connections where it can,
-//! asks no relay if the peer answers soon, and waits for its turn (`routes.rs`).
+//! asks no relay if the peer answers soon, and waits for its turn (`routes.rs`). Each relay that it asks may have to dial the peer.
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
@@ -15,13 +15,15 @@ use super::{
 };
 use crate::{
     config::timers::MEASURED_DELAY_MAX,
-    runtime::{self, Either, Stopwatch, TimedOut},
+    runtime::{self, Either, Stopwatch},
     transport::{CallError, ConnectionClass, Peer, Transport},
     types::backoff,
 };
 
-/// The relays are asked when the peer has been silent for this long.
+/// An [urgent](Urgency::Urgent) search asks the relays when the peer has been silent for this long.
 const DIRECT_HEAD_START: Duration = Duration::from_millis(100);
+/// The same for a [patient](Urgency::Patient) search.
+const PATIENT_HEAD_START: Duration = Duration::from_secs(1);
 /// The pause after a search. It doubles while the peer is not found.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(2));
 /// While a relay is used, the direct way is tried again after this time.
@@ -32,6 +34,15 @@ enum Found {
     Direct,
     Relay(Route),
     Nothing,
+}
+
+/// How soon a search asks relays.
+#[derive(Clone, Copy)]
+enum Urgency {
+    /// The way leads to a voter, or carries Raft messages. Rule L11 needs it at once.
+    Urgent,
+    /// Any other way. While a fleet starts, all agents may look for such ways, only because their peers are busy.
+    Patient,
 }
 
 /// Waits until the rate of searches allows another one. Then looks for the best way to a peer, and again while calls take a relay.
@@ -57,8 +68,10 @@ async fn keep_route(transport: &dyn Transport, mut search_turn: SearchTurn, peer
         // Any other transport would need handshakes for control connections.
         let has_control_connections = sends_raft_messages(transport, &search_turn);
         let class = if has_control_connections { ConnectionClass::Control } else { ConnectionClass::Request };
+        let is_urgent = has_control_connections || search_turn.is_for_voter();
+        let urgency = if is_urgent { Urgency::Urgent } else { Urgency::Patient };
 
-        match search(transport, &peer, class, search_turn.relays(&peer)).await {
+        match search(transport, &peer, class, urgency, search_turn.relays(&peer)).await {
             Found::Relay(route) => {
                 search_turn.set(Some(route));
                 runtime::sleep(RECHECK_PAUSE).await;
@@ -76,7 +89,13 @@ async fn keep_route(transport: &dyn Transport, mut search_turn: SearchTurn, peer
 }
 
 /// Pings the peer directly, and through each of the relays.
-async fn search(transport: &dyn Transport, peer: &Peer, class: ConnectionClass, relays: Vec<Peer>) -> Found {
+async fn search(
+    transport: &dyn Transport,
+    peer: &Peer,
+    class: ConnectionClass,
+    urgency: Urgency,
+    relays: Vec<Peer>,
+) -> Found {
     let within = MEASURED_DELAY_MAX + 4 * transport.round_trip().min(MEASURED_DELAY_MAX);
     // No agent knows this method, and its refusal is the answer. The time must not end before its allowance.
     let direct = transport.call_versioned(peer, class, PING, Bytes::new().into(), 3 * within);
@@ -84,10 +103,10 @@ async fn search(transport: &dyn Transport, peer: &Peer, class: ConnectionClass, 
     let mut relayed = pin!(first_route(transport, peer, class, relays, within));
 
     // Most suspected peers were only busy.
-    match runtime::timeout(DIRECT_HEAD_START, is_reached.as_mut()).await {
-        Ok(true) => return Found::Direct,
-        Ok(false) => return relayed.await,
-        Err(TimedOut) => {}
+    match runtime::select2(is_reached.as_mut(), head_start(transport, peer, urgency)).await {
+        Either::First(true) => return Found::Direct,
+        Either::First(false) => return relayed.await,
+        Either::Second(()) => {}
     }
 
     let began = Stopwatch::start();
@@ -104,6 +123,21 @@ async fn search(transport: &dyn Transport, peer: &Peer, class: ConnectionClass, 
         _ => within.saturating_sub(began.elapsed()),
     };
     if runtime::timeout(allowance, is_reached).await == Ok(true) { Found::Direct } else { found }
+}
+
+/// Resolves when it is time to ask the relays.
+async fn head_start(transport: &dyn Transport, peer: &Peer, urgency: Urgency) {
+    match urgency {
+        Urgency::Urgent => runtime::sleep(DIRECT_HEAD_START).await,
+        Urgency::Patient => {
+            runtime::sleep(PATIENT_HEAD_START).await;
+
+            // The handshakes of the relays would wait behind this one. If it hangs, its timeout ends the direct ping.
+            while transport.handshake_state(&peer.address).is_open() {
+                runtime::sleep(PATIENT_HEAD_START).await;
+            }
+        }
+    }
 }
 
 /// Pings the peer through all these relays at once. The first answer wins.

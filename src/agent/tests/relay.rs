@@ -21,7 +21,8 @@ struct RecordedCall {
     method: Method,
 }
 
-/// A network on which only the peer `busy` answers. The peers `queued-…` wait for their handshakes. Each call ends after 50 ms.
+/// A network on which only the peer `busy` answers. The peers `queued-…` wait for their handshakes. Each call ends after 50 ms,
+/// but after 6 s for the peer `hung`, whose handshake is open, and for `unrouted`.
 #[derive(Default)]
 struct RecordingTransport(Mutex<Vec<RecordedCall>>);
 
@@ -42,7 +43,8 @@ impl Transport for RecordingTransport {
         within: Duration,
     ) -> Result<Bytes, CallError> {
         lock(&self.0).push(call(&to.address, class, method));
-        sleep(50 * MS).await;
+        let hangs = matches!(to.address.as_str(), "hung" | "unrouted");
+        sleep(if hangs { 6_000 * MS } else { 50 * MS }).await;
         if to.address == "busy" {
             return Ok(Bytes::new());
         }
@@ -52,8 +54,12 @@ impl Transport for RecordingTransport {
         })
     }
 
-    fn is_queued_for_handshake(&self, address: &str) -> bool {
-        address.starts_with("queued-")
+    fn handshake_state(&self, address: &str) -> HandshakeState {
+        match address {
+            "hung" => HandshakeState::Open,
+            _ if address.starts_with("queued-") => HandshakeState::Queued,
+            _ => HandshakeState::None,
+        }
     }
 
     async fn shutdown(&self) {}
@@ -114,6 +120,29 @@ async fn search_asks_relays_only_for_a_silent_peer_and_over_the_connections_of_i
         agent.transport.suspect(&peer("cut"));
         sleep(500 * MS).await;
         assert_eq!(agent.take_calls(), [call("cut", class, PING), call("relay", class, RELAY)]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn search_asks_relays_at_once_only_for_raft_or_a_voter() {
+    for (address, has_vote, is_voter, head_start_ms) in [
+        ("hung", true, false, 100),
+        ("hung", false, true, 100),
+        ("hung", false, false, 6_000),
+        ("unrouted", false, false, 1_000),
+    ] {
+        let agent = Searcher::new();
+        agent.routes.set_has_vote(has_vote);
+        if is_voter {
+            agent.routes.set_voters(vec![peer("relay"), peer(address)]);
+        }
+        let has_asked_relay = || agent.take_calls().iter().any(|call| call.method == RELAY);
+
+        agent.transport.suspect(&peer(address));
+        sleep((head_start_ms - 10) * MS).await;
+        assert!(!has_asked_relay(), "{address} before {head_start_ms} ms");
+        sleep(20 * MS).await;
+        assert!(has_asked_relay(), "{address} after {head_start_ms} ms");
     }
 }
 

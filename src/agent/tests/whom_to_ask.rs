@@ -44,6 +44,7 @@ struct Peer {
     machine: Belonging,
     /// A larger number has larger tokens.
     cluster: Option<u8>,
+    is_joining: bool,
     is_commanded: bool,
 }
 
@@ -54,6 +55,8 @@ struct Fleet {
     /// The agents below this number are members.
     members: u64,
     peers: BTreeMap<u64, Peer>,
+    /// The hosts whose handshakes don't end in time.
+    late: BTreeSet<String>,
     /// Each caller with each host that it has called.
     pairs: BTreeSet<(u64, u64)>,
 }
@@ -72,6 +75,7 @@ impl Fleet {
             leader: Leader::Heard,
             members,
             peers: BTreeMap::new(),
+            late: BTreeSet::new(),
             pairs: BTreeSet::new(),
         };
         for number in 0..SIZE {
@@ -89,7 +93,7 @@ impl Fleet {
         let rules = Rules { list: self.list, fixed_addresses, voters_max: 5, ..Rules::default() };
         let mut machine = Belonging::new(rules, Contacts::new(self.list, AddressKind::HostAndPort));
         machine.handle(self.now, event);
-        self.peers.insert(number, Peer { machine, cluster, is_commanded: false });
+        self.peers.insert(number, Peer { machine, cluster, is_joining: false, is_commanded: false });
     }
 
     fn peer(&mut self, number: u64) -> &mut Peer {
@@ -107,7 +111,7 @@ impl Fleet {
             listed: peer.machine.stance().readiness.to_wire(),
             cluster: peer.cluster.map(|age| KnownCluster {
                 id: cluster(age),
-                has_leader: age > 1 || self.leader == Leader::Heard,
+                has_leader: age > 1 || self.leader == Leader::Heard && !peer.is_joining,
                 tokens_above: Some(Token::new(age.into())),
             }),
             standing: Some(Standing::default()),
@@ -147,16 +151,33 @@ impl Fleet {
 
         let calls = self.peer(number).machine.begin_round(now, situation);
         let mut asked: Vec<u64> = calls.hosts.iter().map(|host| host.parse().unwrap()).collect();
-        let answers = asked.iter().map(|other| self.introduction(*other)).collect();
+        let late = &calls.hosts & &self.late;
+        let answer = |other: &u64| match late.contains(&host(*other)) {
+            true => Err("late".to_owned()),
+            false => self.introduction(*other),
+        };
+        let answers = asked.iter().map(answer).collect();
         asked.retain(|other| *other != number);
         self.pairs.extend(asked.iter().map(|other| (number, *other)));
 
         let own = self.introduction(number).unwrap();
         let machine = &mut self.peer(number).machine;
-        let round = machine.handle_answers(&own, calls, answers);
+        let round = machine.handle_answers(&own, calls, answers, late);
         let node = RunningNode { last_token: Some(Token::new(1)), ..RunningNode::default() };
         let meeting = Meeting { own, round, is_commanded, node };
         Outcome { asked, actions: describe_actions(machine, now, Event::Met(Box::new(meeting))) }
+    }
+
+    /// Lets one agent make a round every second. Returns how many hosts each round asks for the first time.
+    fn count_new_hosts(&mut self, number: u64, seconds: usize) -> Vec<usize> {
+        let mut counts = Vec::new();
+        for _ in 0..seconds {
+            self.now = self.now + Duration::from_secs(1);
+            let before = self.pairs.len();
+            self.round(number);
+            counts.push(self.pairs.len() - before);
+        }
+        counts
     }
 
     /// Lets each newcomer make a round every second. Returns the first one that forms a cluster, and how many it has just asked.
@@ -200,6 +221,37 @@ fn silence_does_not_enlarge_a_sample_and_each_host_gets_its_turn() {
         assert_eq!(fleet.round(50).asked.len(), 5);
     }
     assert_eq!(fleet.pairs.len(), 99);
+}
+
+#[test]
+fn agent_waits_for_late_handshakes_instead_of_dialling_other_hosts() {
+    for (list, start, expected) in [
+        (ListKind::Complete, Event::Recovered(Commitment::None), [5, 0, 0, 0, 0, 2, 0]),
+        (ListKind::Hints, Event::Recovered(Commitment::None), [5, 0, 0, 0, 0, 2, 0]),
+        (ListKind::Complete, opened('a', None), [5, 0, 0, 0, 0, 5, 0]),
+    ] {
+        let mut fleet = Fleet::new(list, 0);
+        fleet.start(50, start, None);
+        fleet.late = hosts(0..SIZE);
+
+        assert_eq!(fleet.count_new_hosts(50, 7), expected, "{list:?}");
+    }
+}
+
+#[test]
+fn follower_seldom_asks_while_others_join_and_the_leader_still_asks_all() {
+    let mut fleet = Fleet::new(ListKind::Complete, 50);
+    for number in 50..SIZE {
+        fleet.peer(number).cluster = Some(1);
+        fleet.peer(number).is_joining = true;
+    }
+    assert_eq!(fleet.count_new_hosts(1, 6), [2, 0, 0, 0, 0, 2]);
+    for _ in 0..2 {
+        assert_eq!(fleet.round(0).asked.len(), 50);
+    }
+
+    fleet.peers.retain(|number, _| *number < 50);
+    assert_eq!(fleet.count_new_hosts(1, 7), [0, 0, 0, 0, 2, 2, 2]);
 }
 
 #[test]

@@ -15,8 +15,8 @@ use crate::{
         IdentityStore, Journal, LastStart, StorageError, StoredIdentity, WriteCallback, WriteSnapshot,
     },
     transport::{
-        CallError, Caller, ConnectionClass, Handler, Method, NotSentReason, Payload, Peer, RequestRefusal,
-        Transport,
+        CallError, Caller, ConnectionClass, Handler, HandshakeState, Method, NotSentReason, Payload, Peer,
+        RequestRefusal, Transport,
     },
 };
 
@@ -154,8 +154,8 @@ impl<T: Transport> Transport for FailpointTransport<T> {
         self.0.round_trip()
     }
 
-    fn is_queued_for_handshake(&self, address: &str) -> bool {
-        self.0.is_queued_for_handshake(address)
+    fn handshake_state(&self, address: &str) -> HandshakeState {
+        self.0.handshake_state(address)
     }
 
     async fn shutdown(&self) {

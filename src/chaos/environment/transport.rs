@@ -15,7 +15,7 @@ use super::{
 use crate::{
     runtime::{BoxFuture, RecentDelay, Stopwatch, failpoint::failpoint, sleep, timeout},
     transport::{
-        CallError, ConnectionClass, Handler, Method, Payload, Peer, Transport,
+        CallError, ConnectionClass, Handler, HandshakeState, Method, Payload, Peer, Transport,
         call::{CallFailure, CallProgress, check_size, complete_call},
         error::{NoResponseReason, NotSentReason},
         framed,
@@ -301,8 +301,8 @@ impl Transport for SimTransport {
         self.round_trip.get()
     }
 
-    fn is_queued_for_handshake(&self, address: &str) -> bool {
-        self.handshakes.is_queued(address)
+    fn handshake_state(&self, address: &str) -> HandshakeState {
+        self.handshakes.state(address)
     }
 
     async fn shutdown(&self) {

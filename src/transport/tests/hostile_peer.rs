@@ -433,10 +433,10 @@ async fn peer_that_has_accepted_is_queued_when_another_handshake_succeeds() {
         let observe = async {
             let (stream, _) = listener.accept().await.unwrap();
             stream.readable().await.unwrap();
-            assert!(!caller.is_queued_for_handshake(&late.address));
+            assert_eq!(caller.handshake_state(&late.address), HandshakeState::Open);
 
             let _unanswered = echo(&caller, &other).await;
-            caller.is_queued_for_handshake(&late.address)
+            caller.handshake_state(&late.address) == HandshakeState::Queued
         };
         tokio::join!(observe, echo(&caller, &late)).0
     };

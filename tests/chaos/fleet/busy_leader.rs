@@ -1,4 +1,4 @@
-//! What a large fleet costs its leader: handshakes after a failover, and messages afterwards.
+//! What a large fleet costs: handshakes at its start and after a failover, and the messages of its leader.
 //!
 //! With `--nocapture`, each test prints its counts.
 
@@ -20,6 +20,10 @@ use crate::{
 const HANDSHAKES_PER_MEMBER_MAX: usize = 10;
 /// The time in which the shared processor makes one handshake for each member. A learner hears of a new leader that much later.
 const WAVE: Duration = Duration::from_millis(1_500);
+/// The same at the start, which takes about 22 such waves even if handshakes cost nothing.
+const WAVE_AT_START: Duration = Duration::from_millis(600);
+/// For each agent.
+const HANDSHAKES_AT_START_MAX: usize = 33;
 /// The time over which messages are counted.
 const SECONDS: usize = 5;
 
@@ -29,6 +33,30 @@ async fn settle(crowd: &Crowd) -> usize {
     crowd.all_hold().await;
     crowd.sim.sleep(10 * S).await;
     crowd.leader_except(None).unwrap()
+}
+
+fn judge(size: usize, handshakes: usize, per_agent_max: usize, losers: usize) -> Result<(), String> {
+    let outcome = format!("{size} agents: {handshakes} handshakes, {losers} lost leases");
+    println!("{outcome}");
+    if handshakes <= per_agent_max * size && losers == 0 { Ok(()) } else { Err(outcome) }
+}
+
+fn check_start(seed: u64) -> Result<(), String> {
+    let size = large_size();
+    let (handshakes, losers) = Crowd::run(seed, size, Source::Dns, Storage::Memory, async move |crowd| {
+        crowd.sim.set_handshake_cost(WAVE_AT_START / u32::try_from(size).unwrap());
+        settle(&crowd).await;
+
+        (crowd.sim.count_handshakes(), crowd.losers.borrow().len())
+    })?;
+
+    judge(size, handshakes, HANDSHAKES_AT_START_MAX, losers)
+}
+
+#[test]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
+fn slow_handshakes_at_the_start_cause_few_further_ones() {
+    run_seeds(seeds(1, 3), check_start);
 }
 
 fn check_failover(seed: u64) -> Result<(), String> {
@@ -44,9 +72,7 @@ fn check_failover(seed: u64) -> Result<(), String> {
         (crowd.sim.count_handshakes() - before, crowd.losers.borrow().len())
     })?;
 
-    let outcome = format!("{size} agents: {handshakes} handshakes, {losers} lost leases");
-    println!("{outcome}");
-    if handshakes <= HANDSHAKES_PER_MEMBER_MAX * size && losers == 0 { Ok(()) } else { Err(outcome) }
+    judge(size, handshakes, HANDSHAKES_PER_MEMBER_MAX, losers)
 }
 
 #[test]

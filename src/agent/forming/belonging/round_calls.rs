@@ -5,7 +5,8 @@
 //! worth asking. If that gives many hosts, `sampling.rs` may choose a few of them.
 //!
 //! This decides how soon two clusters meet. A member makes about one round a second. In each, the leader asks every listed agent that is
-//! no member, and [`HINTS_PER_ROUND_OF_MEMBER`] hints. A follower with more such hosts than a sample has asks two of them.
+//! no member, and [`HINTS_PER_ROUND_OF_MEMBER`] hints. A follower with more such hosts than a sample has asks two of them,
+//! or waits for its next turn while the fleet is busy.
 
 use std::collections::BTreeSet;
 

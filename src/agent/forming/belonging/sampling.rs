@@ -17,6 +17,13 @@
 //! A newcomer doesn't know whether it has the first address. So it doubles its sample until it has a *guide*: another newcomer that
 //! comes before it. It then keeps asking the guide, which learns of a cluster before it does.
 //!
+//! # Slow handshakes
+//!
+//! Each new host costs a handshake. If a hundred agents replaced every late host by a new one, their handshakes would make all hosts
+//! later still, and the fleet would never start. So a host that is still in its handshake keeps its place in the sample, and the agent
+//! waits for [`TURN_INTERVAL`] before it asks further hosts. A follower waits that long, too, after it has met an agent that is still
+//! joining. Otherwise the last agents of a fleet would get two calls a second from each member. Neither wait applies to a whole round.
+//!
 //! # Hints
 //!
 //! A peer agrees to a new cluster only when each of its hints was asked. The guide names the hosts at which it has just met a peer
@@ -47,7 +54,7 @@ const LIKELIEST: usize = 3;
 const IN_TURN: usize = 2;
 /// A sample that is doubled beyond this size becomes a whole round.
 const DOUBLED_MAX: usize = 8 * SAMPLE_SIZE;
-/// An agent that waits, and has a guide or a member to ask, asks further hosts once in this time.
+/// An agent asks further hosts once in this time if it has a guide or a member to ask, or if its fleet is busy.
 const TURN_INTERVAL: Duration = Duration::from_secs(5);
 /// A guide that only hints lead to counts for this long after its last answer.
 const GUIDE_MEMORY: Duration = Duration::from_secs(10);
@@ -127,6 +134,10 @@ pub(crate) struct Sampler {
     /// The size of a newcomer's sample, if it has grown.
     doubled: Option<usize>,
     last_turn: Option<Moment>,
+    /// Whether a host has been [late](Round::late) since that turn.
+    has_late_host: bool,
+    /// Whether an agent has answered since that turn that has a cluster and no leader.
+    has_met_joiner: bool,
 }
 
 impl Sampler {
@@ -175,25 +186,21 @@ impl Sampler {
             Asker::Newcomer => {
                 sample = self.likeliest(&hosts);
                 sample.extend(self.guide.iter().filter(|guide| hosts.contains(*guide)).cloned());
-                if self.take_turn(now, self.guide.is_some()) {
-                    self.doubled.unwrap_or(SAMPLE_SIZE) - LIKELIEST
-                } else {
-                    0
-                }
+                self.take_turn(now, self.doubled.unwrap_or(SAMPLE_SIZE) - LIKELIEST, self.guide.is_some())
             }
             Asker::Follower => {
                 let is_alias = |agent: &MetAgent| {
                     agent.counts && agent.has_leader() && now.since(agent.at) < ALIAS_MEMORY
                 };
                 hosts.retain(|host| !self.agent_at(host).is_some_and(is_alias));
-                IN_TURN
+                self.take_turn(now, IN_TURN, self.has_met_joiner)
             }
-            Asker::Unlisted => SAMPLE_SIZE,
+            Asker::Unlisted => self.take_turn(now, SAMPLE_SIZE, false),
             // Nearly all agents may be such learners at once, as during the wait of a new cluster.
             Asker::LeaderlessLearner => {
                 sample.extend(hosts.iter().min_by_key(|host| self.outlook(host)).cloned());
                 let has_informant = sample.iter().any(|host| self.outlook(host) <= Outlook::HasCluster);
-                if self.take_turn(now, has_informant) { IN_TURN } else { 0 }
+                self.take_turn(now, IN_TURN, has_informant)
             }
             // Only voters can elect a leader, and they may have to find each other at new addresses.
             Asker::LeaderlessVoter => SAMPLE_SIZE,
@@ -210,14 +217,17 @@ impl Sampler {
         sample
     }
 
-    /// Whether this round asks hosts in turn. An agent that has an informant seldom does.
-    fn take_turn(&mut self, now: Moment, has_informant: bool) -> bool {
+    /// How many hosts this round asks in turn: `size`, or none. An agent that can wait, or has a late host, seldom takes a turn.
+    fn take_turn(&mut self, now: Moment, size: usize, can_wait: bool) -> usize {
         let is_due = self.last_turn.is_none_or(|at| at > now || now.since(at) >= TURN_INTERVAL);
-        if has_informant && !is_due {
-            return false;
+        if (can_wait || self.has_late_host) && !is_due {
+            return 0;
         }
+
         self.last_turn = Some(now);
-        true
+        self.has_late_host = false;
+        self.has_met_joiner = false;
+        size
     }
 
     /// Among equals these are the first hosts, where the coordinator usually is.
@@ -263,7 +273,7 @@ impl Sampler {
         }
     }
 
-    /// Notes which of those answers count, and which are the agent's own.
+    /// Notes which of those answers count, which are the agent's own, and which are only late.
     pub(super) fn note_round(&mut self, round: &Round) {
         if round.has_met_itself() {
             self.own_hosts.clone_from(&round.own_hosts);
@@ -273,6 +283,14 @@ impl Sampler {
                 agent.counts = true;
             }
         }
+
+        for host in &round.late {
+            self.set_silent(host, false);
+        }
+        self.has_late_host |= !round.late.is_empty();
+
+        let mut clusters = round.agents.values().filter_map(|agent| agent.cluster);
+        self.has_met_joiner |= clusters.any(|cluster| !cluster.has_leader);
     }
 
     /// Notes what another call from or to this host has shown.
@@ -307,7 +325,8 @@ impl Sampler {
 
         // No cluster forms beside a listed host that is silent, and the cause may be a slow machine.
         let round = view.round;
-        if !round.is_partial() || round.listing.is_complete() && round.silent.len() > round.agents.len() {
+        let is_mostly_silent = round.listing.is_complete() && round.silent.len() > round.agents.len();
+        if !round.is_partial() || is_mostly_silent || self.has_late_host {
             return false;
         }
         self.doubled = Some(2 * self.doubled.unwrap_or(SAMPLE_SIZE).min(DOUBLED_MAX));

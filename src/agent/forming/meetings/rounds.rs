@@ -46,15 +46,20 @@ impl Meetings {
         });
         let mut answers = Vec::new();
         let mut refusing = BTreeSet::new();
+        let mut late = BTreeSet::new();
         for (answer, host) in join_all(meetings).await.into_iter().zip(&calls.hosts) {
-            if answer.as_ref().is_err_and(|failure| !failure.is_silent) {
-                refusing.insert(host.clone());
+            if let Err(failure) = &answer {
+                if !failure.is_silent {
+                    refusing.insert(host.clone());
+                } else if self.transport.handshake_state(host).is_open() {
+                    late.insert(host.clone());
+                }
             }
             answers.push(answer.map_err(|failure| failure.reason));
         }
 
         let own = self.introduction(None);
-        let mut round = self.live.belonging.lock().handle_answers(&own, calls, answers);
+        let mut round = self.live.belonging.lock().handle_answers(&own, calls, answers, late);
         round.refusing = refusing;
 
         if let Some(resolver) = &self.live.resolver {

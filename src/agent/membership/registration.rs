@@ -331,9 +331,12 @@ impl Registration {
                 }
                 Ok(Err(error)) => Hindrance::Failed(error.to_string()),
                 Err(error) => {
-                    // A refusal comes from an agent that is still starting. And a roll call would replace a silent host by a new
-                    // one, whose handshake would take as long.
-                    if !error.is_refusal() && !self.transport.handshake_state(&address).is_open() {
+                    // In a large fleet, roll calls would replace a silent host by a new one, whose handshake takes as long.
+                    let is_late =
+                        registrars.is_large_fleet() && self.transport.handshake_state(&address).is_open();
+
+                    // A refusal comes from an agent that is still starting.
+                    if !error.is_refusal() && !is_late {
                         self.live.belonging.handle_silence(&address);
                     }
                     Hindrance::Failed(error.reason())

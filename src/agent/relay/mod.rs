@@ -63,6 +63,19 @@ impl RelayingTransport {
     ) -> Arc<dyn Transport> {
         Arc::new(Self { direct, identity, routes, tasks: Tasks::new() })
     }
+
+    fn search(&self, peer: &Peer, is_urgent: bool) {
+        // The handshakes of relays would make a queued peer later still. The caller suspects it again if it stays silent. But rule
+        // L11 needs the way to a voter at once.
+        let is_queued = self.handshake_state(&peer.address) == HandshakeState::Queued;
+        if is_queued && !self.routes.is_voter(&peer.address) {
+            return;
+        }
+
+        if let Some(search_turn) = self.routes.begin_search(peer, is_urgent) {
+            self.tasks.spawn(search::run(self.direct.clone(), search_turn, peer.clone()));
+        }
+    }
 }
 
 /// Whether another way might do better. A peer that refuses has been reached.
@@ -132,7 +145,8 @@ impl Transport for RelayingTransport {
             return Err(CallError::Unknown { address: to.address.clone(), reason });
         };
         match &result {
-            Err(error) if is_silence(error) => self.suspect(to),
+            // The other classes carry Raft's messages.
+            Err(error) if is_silence(error) => self.search(to, class != ConnectionClass::Request),
             // Before there is a membership, these are the agents that may relay.
             Ok(_) if matches!(method, BOOTSTRAP | REQUEST | MEET | CHECK_DIRECTORY) => {
                 self.routes.note_answer(&to.address)
@@ -147,16 +161,7 @@ impl Transport for RelayingTransport {
     }
 
     fn suspect(&self, peer: &Peer) {
-        // The handshakes of relays would make a queued peer later still. The caller suspects it again if it stays silent. But rule
-        // L11 needs the way to a voter at once.
-        let is_queued = self.handshake_state(&peer.address) == HandshakeState::Queued;
-        if is_queued && !self.routes.is_voter(&peer.address) {
-            return;
-        }
-
-        if let Some(search_turn) = self.routes.begin_search(peer) {
-            self.tasks.spawn(search::run(self.direct.clone(), search_turn, peer.clone()));
-        }
+        self.search(peer, true);
     }
 
     async fn reconnect(&self, address: &str, within: Duration) -> Result<bool, NotSentReason> {

@@ -75,6 +75,7 @@ struct State {
     addresses: AddressKind,
     /// Whether this agent is a voter.
     has_vote: bool,
+    is_patient: bool,
     voters: Vec<Peer>,
     /// The latest first.
     answered: VecDeque<String>,
@@ -85,6 +86,8 @@ struct State {
 #[derive(Default)]
 struct Suspect {
     is_searched: bool,
+    /// Whether the present search must not wait.
+    is_urgent: bool,
     route: Option<Route>,
     unused_searches: u32,
     /// The searches in a row that have found no way.
@@ -142,6 +145,11 @@ impl Routes {
         lock(&self.state).has_vote = has_vote;
     }
 
+    /// Sets whether the searches that are not urgent give a peer more time, because it is probably only busy.
+    pub(crate) fn set_patient(&self, is_patient: bool) {
+        lock(&self.state).is_patient = is_patient;
+    }
+
     pub(super) fn is_voter(&self, address: &str) -> bool {
         lock(&self.state).is_voter(address)
     }
@@ -182,18 +190,23 @@ impl Routes {
             .collect()
     }
 
-    /// `None` if a search for this peer is running, or if there is nobody to ask.
-    pub(super) fn begin_search(self: &Arc<Self>, peer: &Peer) -> Option<SearchTurn> {
+    /// `None` if there is nobody to ask, or if a search for this peer is running. That one becomes urgent if this one is.
+    pub(super) fn begin_search(self: &Arc<Self>, peer: &Peer, is_urgent: bool) -> Option<SearchTurn> {
         let mut state = lock(&self.state);
-        let is_searched = state.peers.get(&peer.address).is_some_and(|suspect| suspect.is_searched);
-        if is_searched || state.relays(peer).is_empty() {
+        if let Some(suspect) = state.peers.get_mut(&peer.address).filter(|suspect| suspect.is_searched) {
+            suspect.is_urgent |= is_urgent;
             return None;
         }
+        if state.relays(peer).is_empty() {
+            return None;
+        }
+
         if state.peers.len() >= PEER_ADDRESSES_MAX {
             state.peers.retain(|_, suspect| suspect.is_searched);
         }
         let suspect = state.peers.entry(peer.address.clone()).or_default();
         (suspect.is_searched, suspect.unused_searches) = (true, 0);
+        suspect.is_urgent = is_urgent;
         if suspect.last_search.is_some_and(|search| search.elapsed() >= SEARCH_MEMORY) {
             suspect.last_search = None;
             suspect.failures = 0;
@@ -221,7 +234,7 @@ impl SearchTurn {
         // The peer may get a vote while its search waits.
         loop {
             let voters_changed = self.routes.voters_changed.notified();
-            if self.is_for_voter() {
+            if self.routes.is_voter(&self.address) {
                 return None;
             }
             if let Either::First(permit) = runtime::select2(permit.as_mut(), voters_changed).await {
@@ -235,9 +248,11 @@ impl SearchTurn {
         lock(&self.routes.state).has_vote
     }
 
-    /// Whether the peer is a voter.
-    pub(super) fn is_for_voter(&self) -> bool {
-        self.routes.is_voter(&self.address)
+    /// Whether the peer may get more time before relays are asked. Rule L11 needs the way to a voter at once.
+    pub(super) fn can_wait(&self) -> bool {
+        let state = lock(&self.routes.state);
+        let is_urgent = state.peers.get(&self.address).is_some_and(|suspect| suspect.is_urgent);
+        state.is_patient && !is_urgent && !state.is_voter(&self.address)
     }
 
     /// The agents to ask: the present relay, and a few others.
@@ -300,20 +315,20 @@ mod tests {
     fn loopback_address_is_relayed_only_on_this_machine() {
         let routes = Arc::new(Routes::default());
         routes.set_voters(vec![peer("10.0.0.2:1"), peer("127.0.0.1:2")]);
-        assert!(routes.begin_search(&peer("127.0.0.1:2")).is_none());
+        assert!(routes.begin_search(&peer("127.0.0.1:2"), true).is_none());
         let to = peer("127.0.0.1:3");
-        assert_eq!(routes.begin_search(&to).unwrap().relays(&to), [peer("127.0.0.1:2")]);
+        assert_eq!(routes.begin_search(&to, true).unwrap().relays(&to), [peer("127.0.0.1:2")]);
     }
 
     #[test]
     fn each_address_has_one_search_whose_route_ends_with_it() {
         let (routes, to) = (Arc::new(Routes::default()), peer("10.0.0.3:1"));
         routes.note_answer("10.0.0.2:1");
-        let mut turn = routes.begin_search(&to).unwrap();
-        assert!(routes.begin_search(&to).is_none());
+        let mut turn = routes.begin_search(&to, true).unwrap();
+        assert!(routes.begin_search(&to, true).is_none());
         turn.set(Some(Route { relay: peer("10.0.0.2:1"), version: 4 }));
         assert_eq!(routes.relayed(), [(to.address.clone(), "10.0.0.2:1".to_owned())]);
         drop(turn);
-        assert!(routes.to(&to.address).is_none() && routes.begin_search(&to).is_some());
+        assert!(routes.to(&to.address).is_none() && routes.begin_search(&to, true).is_some());
     }
 }

@@ -20,9 +20,9 @@ use crate::{
     types::backoff,
 };
 
-/// An [urgent](Urgency::Urgent) search asks the relays when the peer has been silent for this long.
+/// The relays are asked when the peer has been silent for this long.
 const DIRECT_HEAD_START: Duration = Duration::from_millis(100);
-/// The same for a [patient](Urgency::Patient) search.
+/// The same for a search that [can wait](SearchTurn::can_wait).
 const PATIENT_HEAD_START: Duration = Duration::from_secs(1);
 /// The pause after a search. It doubles while the peer is not found.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(2));
@@ -34,15 +34,6 @@ enum Found {
     Direct,
     Relay(Route),
     Nothing,
-}
-
-/// How soon a search asks relays.
-#[derive(Clone, Copy)]
-enum Urgency {
-    /// The way leads to a voter, or carries Raft messages. Rule L11 needs it at once.
-    Urgent,
-    /// Any other way. While a fleet starts, all agents may look for such ways, only because their peers are busy.
-    Patient,
 }
 
 /// Waits until the rate of searches allows another one. Then looks for the best way to a peer, and again while calls take a relay.
@@ -68,10 +59,8 @@ async fn keep_route(transport: &dyn Transport, mut search_turn: SearchTurn, peer
         // Any other transport would need handshakes for control connections.
         let has_control_connections = sends_raft_messages(transport, &search_turn);
         let class = if has_control_connections { ConnectionClass::Control } else { ConnectionClass::Request };
-        let is_urgent = has_control_connections || search_turn.is_for_voter();
-        let urgency = if is_urgent { Urgency::Urgent } else { Urgency::Patient };
 
-        match search(transport, &peer, class, urgency, search_turn.relays(&peer)).await {
+        match search(transport, &peer, class, &mut search_turn).await {
             Found::Relay(route) => {
                 search_turn.set(Some(route));
                 runtime::sleep(RECHECK_PAUSE).await;
@@ -93,9 +82,9 @@ async fn search(
     transport: &dyn Transport,
     peer: &Peer,
     class: ConnectionClass,
-    urgency: Urgency,
-    relays: Vec<Peer>,
+    search_turn: &mut SearchTurn,
 ) -> Found {
+    let relays = search_turn.relays(peer);
     let within = MEASURED_DELAY_MAX + 4 * transport.round_trip().min(MEASURED_DELAY_MAX);
     // No agent knows this method, and its refusal is the answer. The time must not end before its allowance.
     let direct = transport.call_versioned(peer, class, PING, Bytes::new().into(), 3 * within);
@@ -103,7 +92,7 @@ async fn search(
     let mut relayed = pin!(first_route(transport, peer, class, relays, within));
 
     // Most suspected peers were only busy.
-    match runtime::select2(is_reached.as_mut(), head_start(transport, peer, urgency)).await {
+    match runtime::select2(is_reached.as_mut(), head_start(transport, peer, search_turn)).await {
         Either::First(true) => return Found::Direct,
         Either::First(false) => return relayed.await,
         Either::Second(()) => {}
@@ -126,17 +115,15 @@ async fn search(
 }
 
 /// Resolves when it is time to ask the relays.
-async fn head_start(transport: &dyn Transport, peer: &Peer, urgency: Urgency) {
-    match urgency {
-        Urgency::Urgent => runtime::sleep(DIRECT_HEAD_START).await,
-        Urgency::Patient => {
-            runtime::sleep(PATIENT_HEAD_START).await;
+async fn head_start(transport: &dyn Transport, peer: &Peer, search_turn: &SearchTurn) {
+    let began = Stopwatch::start();
+    runtime::sleep(DIRECT_HEAD_START).await;
 
-            // The handshakes of the relays would wait behind this one. If it hangs, its timeout ends the direct ping.
-            while transport.handshake_state(&peer.address).is_open() {
-                runtime::sleep(PATIENT_HEAD_START).await;
-            }
-        }
+    // The handshakes of the relays would wait behind the direct one. If that hangs, its timeout ends the direct ping.
+    let may_be_busy =
+        || began.elapsed() < PATIENT_HEAD_START || transport.handshake_state(&peer.address).is_open();
+    while search_turn.can_wait() && may_be_busy() {
+        runtime::sleep(DIRECT_HEAD_START).await;
     }
 }
 

@@ -101,6 +101,13 @@ impl Searcher {
         std::mem::take(&mut *lock(&self.direct.0))
     }
 
+    async fn fail_to_call(&self, address: &str, class: ConnectionClass) {
+        self.transport
+            .call_versioned(&peer(address), class, MEET, Bytes::new().into(), MS)
+            .await
+            .unwrap_err();
+    }
+
     fn suspect_learners(&self) {
         for number in 0..100 {
             self.transport.suspect(&peer(&format!("learner-{number}")));
@@ -124,26 +131,40 @@ async fn search_asks_relays_only_for_a_silent_peer_and_over_the_connections_of_i
 }
 
 #[tokio::test(start_paused = true)]
-async fn search_asks_relays_at_once_only_for_raft_or_a_voter() {
-    for (address, has_vote, is_voter, head_start_ms) in [
-        ("hung", true, false, 100),
-        ("hung", false, true, 100),
-        ("hung", false, false, 6_000),
-        ("unrouted", false, false, 1_000),
+async fn patient_search_waits_for_a_busy_peer_unless_it_is_for_raft_or_a_voter() {
+    for (address, class, is_voter, is_patient, head_start_ms) in [
+        ("hung", Control, false, true, 100),
+        ("hung", Request, true, true, 100),
+        ("hung", Request, false, false, 100),
+        ("hung", Request, false, true, 6_000),
+        ("unrouted", Request, false, true, 1_000),
     ] {
         let agent = Searcher::new();
-        agent.routes.set_has_vote(has_vote);
+        agent.routes.set_patient(is_patient);
         if is_voter {
             agent.routes.set_voters(vec![peer("relay"), peer(address)]);
         }
         let has_asked_relay = || agent.take_calls().iter().any(|call| call.method == RELAY);
 
-        agent.transport.suspect(&peer(address));
+        agent.fail_to_call(address, class).await;
         sleep((head_start_ms - 10) * MS).await;
         assert!(!has_asked_relay(), "{address} before {head_start_ms} ms");
         sleep(20 * MS).await;
         assert!(has_asked_relay(), "{address} after {head_start_ms} ms");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn patient_search_stops_waiting_when_raft_suspects_its_peer() {
+    let agent = Searcher::new();
+    agent.routes.set_patient(true);
+    agent.fail_to_call("hung", Request).await;
+    sleep(2_050 * MS).await;
+    assert_eq!(agent.take_calls(), [call("hung", Request, MEET), call("hung", Request, PING)]);
+
+    agent.transport.suspect(&peer("hung"));
+    sleep(100 * MS).await;
+    assert_eq!(agent.take_calls(), [call("relay", Request, RELAY)]);
 }
 
 #[tokio::test(start_paused = true)]

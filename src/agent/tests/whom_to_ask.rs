@@ -162,7 +162,7 @@ impl Fleet {
 
         let own = self.introduction(number).unwrap();
         let machine = &mut self.peer(number).machine;
-        let round = machine.handle_answers(&own, calls, answers, late);
+        let round = machine.handle_answers(&own, calls, answers, &late);
         let node = RunningNode { last_token: Some(Token::new(1)), ..RunningNode::default() };
         let meeting = Meeting { own, round, is_commanded, node };
         Outcome { asked, actions: describe_actions(machine, now, Event::Met(Box::new(meeting))) }
@@ -226,16 +226,26 @@ fn silence_does_not_enlarge_a_sample_and_each_host_gets_its_turn() {
 #[test]
 fn agent_waits_for_late_handshakes_instead_of_dialling_other_hosts() {
     for (list, start, expected) in [
-        (ListKind::Complete, Event::Recovered(Commitment::None), [5, 0, 0, 0, 0, 2, 0]),
-        (ListKind::Hints, Event::Recovered(Commitment::None), [5, 0, 0, 0, 0, 2, 0]),
-        (ListKind::Complete, opened('a', None), [5, 0, 0, 0, 0, 5, 0]),
+        (ListKind::Complete, Event::Recovered(Commitment::None), [5, 0, 0, 0, 0, 2]),
+        (ListKind::Hints, Event::Recovered(Commitment::None), [5, 0, 0, 0, 0, 2]),
+        (ListKind::Complete, opened('a', None), [5, 0, 0, 0, 0, 5]),
     ] {
         let mut fleet = Fleet::new(list, 0);
         fleet.start(50, start, None);
         fleet.late = hosts(0..SIZE);
 
-        assert_eq!(fleet.count_new_hosts(50, 7), expected, "{list:?}");
+        assert_eq!(fleet.count_new_hosts(50, 6), expected, "{list:?}");
+        assert!(fleet.round(50).asked.contains(&49));
     }
+}
+
+#[test]
+fn frozen_hosts_delay_the_whole_round_of_the_first_newcomer_only_once() {
+    let mut fleet = Fleet::new(ListKind::Hints, 0);
+    fleet.late = hosts([1, 2, 3, 98, 99]);
+
+    fleet.count_new_hosts(0, 20);
+    assert_eq!(fleet.pairs.len(), 99);
 }
 
 #[test]

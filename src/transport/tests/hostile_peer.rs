@@ -432,7 +432,7 @@ async fn peer_that_has_accepted_is_queued_when_another_handshake_succeeds() {
 
         let observe = async {
             let (stream, _) = listener.accept().await.unwrap();
-            stream.readable().await.unwrap();
+            stream.peek(&mut [0]).await.unwrap();
             assert_eq!(caller.handshake_state(&late.address), HandshakeState::Open);
 
             let _unanswered = echo(&caller, &other).await;

@@ -20,9 +20,9 @@ use crate::{
 const HANDSHAKES_PER_MEMBER_MAX: usize = 10;
 /// The time in which the shared processor makes one handshake for each member. A learner hears of a new leader that much later.
 const WAVE: Duration = Duration::from_millis(1_500);
-/// The same at the start, which takes about 22 such waves even if handshakes cost nothing.
+/// The same at the start.
 const WAVE_AT_START: Duration = Duration::from_millis(600);
-/// For each agent.
+/// For each agent. If handshakes cost nothing, there are about 22.
 const HANDSHAKES_AT_START_MAX: usize = 33;
 /// The time over which messages are counted.
 const SECONDS: usize = 5;

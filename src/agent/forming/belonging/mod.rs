@@ -314,22 +314,22 @@ impl Belonging {
         }
     }
 
-    /// Takes the answers to these calls, in the order of their hosts, and the hosts that are [late](Round::late).
+    /// Takes the answers to these calls, in the order of their hosts. The `late` hosts were still in the handshake when their time
+    /// was over.
     pub(crate) fn handle_answers(
         &mut self,
         own: &Introduction,
         calls: RoundCalls,
         answers: Vec<MeetResult>,
-        late: BTreeSet<String>,
+        late: &BTreeSet<String>,
     ) -> Round {
         let Context { rules, contacts, sampler, now, .. } = &mut self.context;
-        sampler.note_answers(*now, &calls.hosts, &answers);
-        let mut round = if rules.has_discovery() {
+        sampler.note_answers(*now, &calls.hosts, &answers, late);
+        let round = if rules.has_discovery() {
             answers::with_discovery(contacts, own, calls, answers)
         } else {
             answers::with_fixed_list(contacts, own, calls, answers)
         };
-        round.late = late;
         sampler.note_round(&round);
         round
     }

@@ -84,8 +84,6 @@ pub(crate) struct Round {
     pub(crate) silent: Failures,
     /// The asked hosts at which an agent has refused this one, as for another secret. For decisions, they are silent.
     pub(crate) refusing: BTreeSet<String>,
-    /// The asked hosts that were still in the handshake when their time was over. For decisions, they are silent.
-    pub(crate) late: BTreeSet<String>,
     /// With only hints: those at which no agent of this fleet has answered, and why. Only for messages.
     pub(crate) useless_hints: Hindrances,
     pub(crate) settling: Settling,

@@ -6,7 +6,7 @@
 //!
 //! This decides how soon two clusters meet. A member makes about one round a second. In each, the leader asks every listed agent that is
 //! no member, and [`HINTS_PER_ROUND_OF_MEMBER`] hints. A follower with more such hosts than a sample has asks two of them,
-//! or waits for its next turn while the fleet is busy.
+//! or none until its next turn.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use super::{
     Context,
     contacts::{HINTS_PER_ROUND, HINTS_PER_ROUND_OF_MEMBER, Hints},
     round::{Listing, Round},
-    sampling::Asker,
+    sampling::{Asker, SAMPLE_SIZE},
 };
 
 /// What an agent knows at the beginning of a round.
@@ -70,6 +70,13 @@ pub(crate) struct RoundCalls {
     pub(super) callers: BTreeSet<String>,
     /// Without its answers.
     pub(super) round: Round,
+}
+
+impl RoundCalls {
+    /// Whether more hosts are worth asking than a sample has.
+    pub(crate) fn has_many_hosts(&self) -> bool {
+        self.round.due > SAMPLE_SIZE
+    }
 }
 
 /// Chooses the calls of a round. Without an `asker`, the round is whole.

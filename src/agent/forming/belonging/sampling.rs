@@ -19,10 +19,15 @@
 //!
 //! # Slow handshakes
 //!
-//! Each new host costs a handshake. If a hundred agents replaced every late host by a new one, their handshakes would make all hosts
-//! later still, and the fleet would never start. So a host that is still in its handshake keeps its place in the sample, and the agent
-//! waits for [`TURN_INTERVAL`] before it asks further hosts. A follower waits that long, too, after it has met an agent that is still
-//! joining. Otherwise the last agents of a fleet would get two calls a second from each member. Neither wait applies to a whole round.
+//! Each new host costs a handshake. A host is *late* if it has accepted the connection, and the round has ended before the handshake.
+//! If a hundred agents replaced every late host by a new one, their handshakes would make all hosts later still, and the fleet would never
+//! start. So the next round asks a late host again, and the next turn waits for [`TURN_INTERVAL`] in two cases:
+//!
+//! - Several hosts were late in one round. A frozen process also accepts connections, so a host is late for at most [`LATE_MAX`].
+//! - A follower has met an agent that is still joining. Otherwise all members would keep calling the last few agents of a fleet.
+//!
+//! In these cases, a follower that alone reaches a second cluster needs that interval for every two hosts. The leader's rounds are
+//! whole, and never wait.
 //!
 //! # Hints
 //!
@@ -54,8 +59,10 @@ const LIKELIEST: usize = 3;
 const IN_TURN: usize = 2;
 /// A sample that is doubled beyond this size becomes a whole round.
 const DOUBLED_MAX: usize = 8 * SAMPLE_SIZE;
-/// An agent asks further hosts once in this time if it has a guide or a member to ask, or if its fleet is busy.
+/// An agent asks further hosts once in this time if it has a guide or a member to ask, or if handshakes are slow.
 const TURN_INTERVAL: Duration = Duration::from_secs(5);
+/// The timeout of a handshake. A host that has not answered since then is merely silent.
+const LATE_MAX: Duration = Duration::from_secs(6);
 /// A guide that only hints lead to counts for this long after its last answer.
 const GUIDE_MEMORY: Duration = Duration::from_secs(10);
 /// A follower doesn't ask a host again for this long that has turned out to be a member under another address.
@@ -120,6 +127,10 @@ enum Outlook {
 struct AskedHost {
     last_round: u64,
     is_silent: bool,
+    /// A late host is silent, too.
+    is_late: bool,
+    /// When it was first late after its last answer.
+    late_since: Option<Moment>,
     agent: Option<MetAgent>,
 }
 
@@ -134,8 +145,8 @@ pub(crate) struct Sampler {
     /// The size of a newcomer's sample, if it has grown.
     doubled: Option<usize>,
     last_turn: Option<Moment>,
-    /// Whether a host has been [late](Round::late) since that turn.
-    has_late_host: bool,
+    /// Whether a round since that turn has had several late hosts.
+    are_handshakes_slow: bool,
     /// Whether an agent has answered since that turn that has a cluster and no leader.
     has_met_joiner: bool,
 }
@@ -144,6 +155,10 @@ impl Sampler {
     /// Whether this host didn't answer when it was last asked.
     pub(crate) fn is_silent(&self, host: &str) -> bool {
         self.hosts.get(host).is_some_and(|asked| asked.is_silent)
+    }
+
+    fn is_late(&self, host: &str) -> bool {
+        self.hosts.get(host).is_some_and(|asked| asked.is_late)
     }
 
     /// The agents whose last answer had this cluster, by host.
@@ -206,6 +221,8 @@ impl Sampler {
             Asker::LeaderlessVoter => SAMPLE_SIZE,
         };
 
+        sample.extend(hosts.iter().filter(|host| self.is_late(host)).cloned());
+
         // The turns go backwards from the own host. That spreads the calls of a fleet, and soon leads a newcomer to a guide.
         let mut waiting: Vec<String> = hosts.difference(&sample).cloned().collect();
         waiting.reverse();
@@ -217,15 +234,15 @@ impl Sampler {
         sample
     }
 
-    /// How many hosts this round asks in turn: `size`, or none. An agent that can wait, or has a late host, seldom takes a turn.
+    /// How many hosts this round asks in turn: `size`, or none. Turns are rare if the agent can wait, or if handshakes are slow.
     fn take_turn(&mut self, now: Moment, size: usize, can_wait: bool) -> usize {
         let is_due = self.last_turn.is_none_or(|at| at > now || now.since(at) >= TURN_INTERVAL);
-        if (can_wait || self.has_late_host) && !is_due {
+        if (can_wait || self.are_handshakes_slow) && !is_due {
             return 0;
         }
 
         self.last_turn = Some(now);
-        self.has_late_host = false;
+        self.are_handshakes_slow = false;
         self.has_met_joiner = false;
         size
     }
@@ -240,7 +257,7 @@ impl Sampler {
     fn outlook(&self, host: &str) -> Outlook {
         match self.agent_at(host) {
             Some(agent) if !agent.counts => Outlook::Useless,
-            _ if self.is_silent(host) => Outlook::Useless,
+            _ if self.is_silent(host) && !self.is_late(host) => Outlook::Useless,
             Some(agent) if agent.has_leader() => Outlook::HasLeader,
             Some(agent) if agent.cluster.is_some() => Outlook::HasCluster,
             _ => Outlook::Open,
@@ -248,7 +265,13 @@ impl Sampler {
     }
 
     /// Notes the answers of these hosts, in their order.
-    pub(super) fn note_answers(&mut self, now: Moment, hosts: &BTreeSet<String>, answers: &[MeetResult]) {
+    pub(super) fn note_answers(
+        &mut self,
+        now: Moment,
+        hosts: &BTreeSet<String>,
+        answers: &[MeetResult],
+        late: &BTreeSet<String>,
+    ) {
         // Most of so many hosts are those of agents that have ended.
         if self.hosts.len() > HOSTS_MAX {
             self.hosts.clear();
@@ -259,7 +282,9 @@ impl Sampler {
             let asked = self.hosts.entry(host.clone()).or_default();
             asked.last_round = self.rounds;
             asked.is_silent = answer.is_err();
+            asked.is_late = late.contains(host) && now.since(*asked.late_since.get_or_insert(now)) < LATE_MAX;
             if let Ok(agent) = answer {
+                asked.late_since = None;
                 asked.agent = Some(MetAgent {
                     node: agent.node,
                     name: agent.member.agent.clone(),
@@ -271,9 +296,11 @@ impl Sampler {
                 });
             }
         }
+
+        self.are_handshakes_slow |= late.iter().filter(|host| self.is_late(host)).count() > 1;
     }
 
-    /// Notes which of those answers count, which are the agent's own, and which are only late.
+    /// Notes which of those answers count, and which are the agent's own.
     pub(super) fn note_round(&mut self, round: &Round) {
         if round.has_met_itself() {
             self.own_hosts.clone_from(&round.own_hosts);
@@ -283,11 +310,6 @@ impl Sampler {
                 agent.counts = true;
             }
         }
-
-        for host in &round.late {
-            self.set_silent(host, false);
-        }
-        self.has_late_host |= !round.late.is_empty();
 
         let mut clusters = round.agents.values().filter_map(|agent| agent.cluster);
         self.has_met_joiner |= clusters.any(|cluster| !cluster.has_leader);
@@ -326,7 +348,7 @@ impl Sampler {
         // No cluster forms beside a listed host that is silent, and the cause may be a slow machine.
         let round = view.round;
         let is_mostly_silent = round.listing.is_complete() && round.silent.len() > round.agents.len();
-        if !round.is_partial() || is_mostly_silent || self.has_late_host {
+        if !round.is_partial() || is_mostly_silent || self.are_handshakes_slow {
             return false;
         }
         self.doubled = Some(2 * self.doubled.unwrap_or(SAMPLE_SIZE).min(DOUBLED_MAX));

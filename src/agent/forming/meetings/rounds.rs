@@ -36,9 +36,15 @@ impl Meetings {
     pub(crate) async fn round(&self, running: Option<&Consensus>) -> Round {
         let first_answer_time = self.measured_answer_time();
         let situation = self.situation(running).await;
+        let is_complete = situation.listing.is_complete();
         let now = self.settings.clock.now();
         let mut calls = self.live.belonging.lock().begin_round(now, situation);
         let known = std::mem::take(&mut calls.known);
+
+        // While a large fleet starts, most silent peers are only busy, and relays would add to their work. But an agent that may form
+        // or reopen a cluster beside a silent host needs that host's answer as soon as possible. With a complete list, none forms.
+        let is_silence_harmless = running.is_some() || is_complete && self.bootstrapper.cluster().is_none();
+        self.settings.backends.routes.set_patient(calls.has_many_hosts() && is_silence_harmless);
 
         let meetings = calls.hosts.iter().map(|host| {
             let cluster = if calls.unnamed.contains(host) { None } else { self.bootstrapper.cluster() };
@@ -59,7 +65,7 @@ impl Meetings {
         }
 
         let own = self.introduction(None);
-        let mut round = self.live.belonging.lock().handle_answers(&own, calls, answers, late);
+        let mut round = self.live.belonging.lock().handle_answers(&own, calls, answers, &late);
         round.refusing = refusing;
 
         if let Some(resolver) = &self.live.resolver {

@@ -6,6 +6,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::types::NodeId;
+
 /// A pass asks all agents if it knows at most this many.
 const SMALL_FLEET_MAX: usize = 8;
 /// Otherwise it asks this many with [`Prospect::Unknown`].
@@ -32,6 +34,8 @@ struct Rank {
 /// See the module's documentation.
 #[derive(Default)]
 pub(super) struct Registrars {
+    /// Chooses among equal agents in a large fleet.
+    preference: u64,
     /// The number of the present pass, from 1.
     pass: u64,
     /// The addresses that this pass knows.
@@ -45,6 +49,10 @@ pub(super) struct Registrars {
 }
 
 impl Registrars {
+    pub(super) fn new(own: NodeId) -> Self {
+        Self { preference: own.to_bits(), ..Self::default() }
+    }
+
     /// Begins a pass, which knows no address yet.
     pub(super) fn begin_pass(&mut self) {
         let known = std::mem::take(&mut self.known);
@@ -91,7 +99,13 @@ impl Registrars {
             choices.extend(unknown.into_iter().min_by_key(|(address, rank)| (last_pass(address), **rank)));
         }
 
-        let (address, rank) = choices.into_iter().min_by_key(|(_, rank)| **rank)?;
+        let best = choices.iter().map(|(_, rank)| **rank).min()?;
+        choices.retain(|(_, rank)| **rank == best);
+
+        // If a whole fleet asked the same voter first, its handshakes would starve that voter, and then each of the others in turn.
+        let place = if self.is_large_fleet() { self.preference % choices.len() as u64 } else { 0 };
+        let (address, rank) = choices.swap_remove(usize::try_from(place).unwrap_or(0));
+
         self.unknown_asked += usize::from(rank.prospect == Prospect::Unknown);
         self.asked_in.insert(address.clone(), self.pass);
         Some(address.clone())
@@ -140,6 +154,25 @@ mod tests {
             asked.extend(pass);
         }
         assert_eq!(asked.len(), 203);
+    }
+
+    #[test]
+    fn agents_of_a_large_fleet_begin_with_different_voters_and_ask_all_of_them() {
+        let mut first_voters = BTreeSet::new();
+        for node in 1..=5 {
+            let mut registrars = Registrars::new(NodeId::from_bits(node));
+            registrars.begin_pass();
+            for agent in 0..100 {
+                let prospect = if agent < 5 { Prospect::Votes } else { Prospect::Unknown };
+                registrars.add(agent.to_string(), prospect, false);
+            }
+
+            let mut asked: Vec<String> = std::iter::from_fn(|| registrars.poll_address()).take(5).collect();
+            first_voters.insert(asked[0].clone());
+            asked.sort();
+            assert_eq!(asked, ["0", "1", "2", "3", "4"]);
+        }
+        assert_eq!(first_voters.len(), 5);
     }
 
     #[test]

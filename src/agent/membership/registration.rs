@@ -160,7 +160,7 @@ impl Registration {
         let silence_max = self.settings.timing.election_timeout_max * SILENT_ELECTIONS;
         let (mut start, last_message) = (self.settings.clock.now(), self.consensus.last_leader_message());
         let mut accepted_at = None;
-        let mut registrars = Registrars::default();
+        let mut registrars = Registrars::new(self.node_id);
         let mut failed_passes = 0;
         loop {
             let membership = self.consensus.membership();
@@ -249,7 +249,7 @@ impl Registration {
     /// Sends this agent's entry to the leader, whatever this node's own copy of the membership says. Cancel-safe.
     #[cfg(all(feature = "tls", any(target_os = "linux", target_vendor = "apple")))]
     pub(crate) async fn announce(&self) {
-        let mut registrars = Registrars::default();
+        let mut registrars = Registrars::new(self.node_id);
         // Asking the agents in turn takes long if one is silent, so it is only for a node that knows no leader yet.
         while self.consensus.leadership().leader.is_none() {
             let membership = self.consensus.membership();
@@ -286,6 +286,7 @@ impl Registration {
 
         self.begin_pass(registrars, membership);
         let asks_all_at_once = self.may_hold_up_election(membership);
+        let is_joining_large_fleet = membership.members.is_empty() && registrars.is_large_fleet();
         let mut calls = FuturesUnordered::new();
         loop {
             while (asks_all_at_once || calls.is_empty())
@@ -330,13 +331,16 @@ impl Registration {
                     Hindrance::Failed(error.to_string())
                 }
                 Ok(Err(error)) => Hindrance::Failed(error.to_string()),
+                // All agents of a large fleet may be joining now. If each went on to the next voter, all voters would be late.
+                Err(error)
+                    if is_joining_large_fleet && self.transport.handshake_state(&address).is_open() =>
+                {
+                    pass.failures.insert(address, Hindrance::Failed(error.reason()));
+                    break;
+                }
                 Err(error) => {
-                    // In a large fleet, roll calls would replace a silent host by a new one, whose handshake takes as long.
-                    let is_late =
-                        registrars.is_large_fleet() && self.transport.handshake_state(&address).is_open();
-
                     // A refusal comes from an agent that is still starting.
-                    if !error.is_refusal() && !is_late {
+                    if !error.is_refusal() {
                         self.live.belonging.handle_silence(&address);
                     }
                     Hindrance::Failed(error.reason())

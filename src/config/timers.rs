@@ -55,7 +55,7 @@
 //! | an acquire without a turn is refused; a client leaves an agent that refuses all | 1.5 s; 5 s | `admission/mod.rs`, `admission/concurrency_limit.rs` |
 //! | a learner allows for the handshakes of a new leader, before it asks others | 50 ms for each member beyond 16, up to 5 s | `raft/contact.rs` |
 //! | a relay is looked for | when one of the above suspects a peer, unless that is a learner in a queue of handshakes; at most 12 times a second, except for voters and a leader's first search | `agent/relay/routes.rs` |
-//! | that search asks the relays, if the peer is silent | after 100 ms; while a large fleet starts, after 1 s and the end of the direct handshake, unless for Raft or a voter | `agent/relay/search.rs` |
+//! | that search asks the relays, if the peer is silent | after 100 ms; while a round has more than five hosts to ask, after 1 s and the end of the direct handshake, unless for Raft, a voter, or a decision to form or reopen a cluster | `agent/relay/search.rs` |
 //! | a replica counts as behind, or as cut off | 1 s + 2 R, 2.2 s + 2 R | `agent/requests/replica_state.rs` |
 //! | a slow leader hands over; one whose state machine hangs | 3 s; 1.5 s + 4 (R + S) | `agent/handover/reasons.rs` |
 //! | a slow leader whose links flap hands over | when 33 of 64 probes have had no answer for 3 s + R | `raft/elections/peers.rs` |

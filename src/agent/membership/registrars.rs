@@ -14,6 +14,8 @@ const SMALL_FLEET_MAX: usize = 8;
 const UNKNOWN_PER_PASS: usize = 2;
 /// While an agent with a better prospect answers, only one pass of this many does so.
 const UNKNOWN_PASS_PERIOD: u64 = 4;
+/// This many passes may end early, to wait for the handshakes of one agent. With the next call, that is the timeout of a handshake.
+const HANDSHAKE_WAITS_MAX: u32 = 2;
 
 /// Why an agent may help, the best reason first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,6 +44,8 @@ pub(super) struct Registrars {
     known: BTreeMap<String, Rank>,
     /// The last pass that has asked each address.
     asked_in: BTreeMap<String, u64>,
+    /// How many passes have ended at a handshake of each address.
+    handshake_waits: BTreeMap<String, u32>,
     /// How many agents with [`Prospect::Unknown`] this pass has asked.
     unknown_asked: usize,
     /// Whether an agent with a better prospect has answered in this pass.
@@ -57,6 +61,7 @@ impl Registrars {
     pub(super) fn begin_pass(&mut self) {
         let known = std::mem::take(&mut self.known);
         self.asked_in.retain(|address, _| known.contains_key(address));
+        self.handshake_waits.retain(|address, _| known.contains_key(address));
         self.pass += 1;
         self.unknown_asked = 0;
         self.has_reached_cluster = false;
@@ -77,6 +82,14 @@ impl Registrars {
     pub(super) fn handle_answer(&mut self, address: &str) {
         self.has_reached_cluster |=
             self.known.get(address).is_some_and(|rank| rank.prospect != Prospect::Unknown);
+    }
+
+    /// Whether the pass should end at this address, whose handshake is late. If all joiners of a large fleet went on to the next voter, all
+    /// voters would be late. But a frozen agent never ends its handshakes, so each address gets only a few such waits.
+    pub(super) fn take_handshake_wait(&mut self, address: &str) -> bool {
+        let waits = self.handshake_waits.entry(address.to_owned()).or_default();
+        *waits = waits.saturating_add(1);
+        *waits <= HANDSHAKE_WAITS_MAX && self.is_large_fleet()
     }
 
     fn may_ask_unknown(&self) -> bool {
@@ -173,6 +186,21 @@ mod tests {
             assert_eq!(asked, ["0", "1", "2", "3", "4"]);
         }
         assert_eq!(first_voters.len(), 5);
+    }
+
+    #[test]
+    fn frozen_agents_end_only_a_few_passes_and_none_in_a_small_fleet() {
+        for (agents, expected) in [(100, ["5", "5", "4", "4", "3", "3"]), (8, ["3"; 6])] {
+            let mut registrars = Registrars::default();
+            for last_asked in expected {
+                begin_pass(&mut registrars, agents);
+                let mut address = registrars.poll_address().unwrap();
+                while address != "3" && !registrars.take_handshake_wait(&address) {
+                    address = registrars.poll_address().unwrap();
+                }
+                assert_eq!(address, last_asked);
+            }
+        }
     }
 
     #[test]

@@ -286,7 +286,6 @@ impl Registration {
 
         self.begin_pass(registrars, membership);
         let asks_all_at_once = self.may_hold_up_election(membership);
-        let is_joining_large_fleet = membership.members.is_empty() && registrars.is_large_fleet();
         let mut calls = FuturesUnordered::new();
         loop {
             while (asks_all_at_once || calls.is_empty())
@@ -331,14 +330,14 @@ impl Registration {
                     Hindrance::Failed(error.to_string())
                 }
                 Ok(Err(error)) => Hindrance::Failed(error.to_string()),
-                // All agents of a large fleet may be joining now. If each went on to the next voter, all voters would be late.
-                Err(error)
-                    if is_joining_large_fleet && self.transport.handshake_state(&address).is_open() =>
-                {
-                    pass.failures.insert(address, Hindrance::Failed(error.reason()));
-                    break;
-                }
                 Err(error) => {
+                    // Only an agent without a log can afford to wait, because it holds no lease.
+                    let is_late = self.transport.handshake_state(&address).is_open();
+                    if is_late && membership.members.is_empty() && registrars.take_handshake_wait(&address) {
+                        pass.failures.insert(address, Hindrance::Failed(error.reason()));
+                        break;
+                    }
+
                     // A refusal comes from an agent that is still starting.
                     if !error.is_refusal() {
                         self.live.belonging.handle_silence(&address);

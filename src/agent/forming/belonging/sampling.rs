@@ -27,7 +27,7 @@
 //! - A follower has met an agent that is still joining. Otherwise all members would keep calling the last few agents of a fleet.
 //!
 //! In these cases, a follower that alone reaches a second cluster needs that interval for every two hosts. The leader's rounds are
-//! whole, and never wait.
+//! whole, and never wait. With so many hosts, any member also asks later for a relay to a silent one (`relay/search.rs`).
 //!
 //! # Hints
 //!
@@ -319,6 +319,7 @@ impl Sampler {
     pub(super) fn set_silent(&mut self, host: &str, is_silent: bool) {
         if let Some(asked) = self.hosts.get_mut(host) {
             asked.is_silent = is_silent;
+            asked.is_late &= is_silent;
         }
     }
 

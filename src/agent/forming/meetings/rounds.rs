@@ -36,14 +36,15 @@ impl Meetings {
     pub(crate) async fn round(&self, running: Option<&Consensus>) -> Round {
         let first_answer_time = self.measured_answer_time();
         let situation = self.situation(running).await;
-        let is_complete = situation.listing.is_complete();
+        let awaits_all_hosts = situation.listing.is_complete() && situation.listing.secondary.is_empty();
         let now = self.settings.clock.now();
         let mut calls = self.live.belonging.lock().begin_round(now, situation);
         let known = std::mem::take(&mut calls.known);
 
-        // While a large fleet starts, most silent peers are only busy, and relays would add to their work. But an agent that may form
-        // or reopen a cluster beside a silent host needs that host's answer as soon as possible. With a complete list, none forms.
-        let is_silence_harmless = running.is_some() || is_complete && self.bootstrapper.cluster().is_none();
+        // Many hosts are due while a large fleet starts or has no leader. Then most silent peers are only busy, and relays would add to
+        // their work. But an agent that may form or reopen a cluster beside a silent host needs that host's answer as soon as possible.
+        let is_silence_harmless =
+            running.is_some() || awaits_all_hosts && self.bootstrapper.cluster().is_none();
         self.settings.backends.routes.set_patient(calls.has_many_hosts() && is_silence_harmless);
 
         let meetings = calls.hosts.iter().map(|host| {

@@ -6,7 +6,7 @@ use std::{
 };
 
 use crate::{
-    rpc::{Request, RequestError},
+    rpc::{Cause, Request, RequestError},
     types::NodeId,
 };
 
@@ -16,6 +16,8 @@ pub(super) const PAUSE_MIN: Duration = Duration::from_millis(1);
 
 /// The pause between the retries of a join or a stop doubles once for this many agents that may be retrying, too.
 const AGENTS_PER_DOUBLING: usize = 8;
+/// The rounds of a join that the bootstrap wait holds up. Its pause is then about 200 ms.
+const ROUNDS_IN_BOOTSTRAP_WAIT: usize = 4;
 
 /// The number of joins and stops that this agent is retrying, mostly for other agents.
 #[derive(Default)]
@@ -26,6 +28,8 @@ pub(super) struct Crowd(AtomicUsize);
 pub(super) enum Failure {
     /// This node knows a leader, which has answered that it doesn't lead.
     LeaderNotReady,
+    /// The cluster is new, and waits for the leases of an older one.
+    BootstrapWait,
     Other,
 }
 
@@ -33,6 +37,7 @@ impl Failure {
     pub(super) fn of(error: &RequestError, asked: Option<NodeId>) -> Self {
         match (error, asked) {
             (RequestError::NotLeader { .. }, Some(_)) => Self::LeaderNotReady,
+            _ if error.cause() == Cause::OlderLeases => Self::BootstrapWait,
             _ => Self::Other,
         }
     }
@@ -78,6 +83,11 @@ impl<'a> Backoff<'a> {
             }
             let agents = members.max(1 + retrying.load(Ordering::Relaxed));
             pause.rounds = self.failures.min(1 + agents / AGENTS_PER_DOUBLING);
+
+            // That count is too low in a new cluster: its joiners are no members yet, and each voter sees only some of them.
+            if failure == Failure::BootstrapWait {
+                pause.rounds = ROUNDS_IN_BOOTSTRAP_WAIT;
+            }
         }
 
         // A new leader refuses commands until a quorum has answered it, and a request can be faster than that answer.
@@ -124,6 +134,21 @@ mod tests {
 
             drop(backoff);
             assert_eq!(crowd.0.into_inner(), others);
+        }
+    }
+
+    #[test]
+    fn bootstrap_wait_gives_a_join_long_pauses_and_a_lease_short_ones() {
+        let error = RequestError::Unavailable(Cause::OlderLeases.with("this cluster is new"));
+        let failure = Failure::of(&error, Some(NodeId::from_bits(1)));
+        let crowd = Crowd::default();
+
+        for (is_join, expected) in [(true, 4), (false, 1)] {
+            let mut backoff = Backoff::new(&Request::ReadIndex, &crowd);
+            if is_join {
+                backoff.crowd = Some(&crowd);
+            }
+            assert_eq!(backoff.next_pause(failure, 3).rounds, expected);
         }
     }
 

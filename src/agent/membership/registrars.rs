@@ -44,7 +44,7 @@ pub(super) struct Registrars {
     known: BTreeMap<String, Rank>,
     /// The last pass that has asked each address.
     asked_in: BTreeMap<String, u64>,
-    /// How many passes have ended at a handshake of each address.
+    /// How many calls to each address have ended before their handshake, since its last answer.
     handshake_waits: BTreeMap<String, u32>,
     /// How many agents with [`Prospect::Unknown`] this pass has asked.
     unknown_asked: usize,
@@ -69,7 +69,8 @@ impl Registrars {
 
     /// Adds an address to this pass, also in its middle. The best prospect of an address counts.
     pub(super) fn add(&mut self, address: String, prospect: Prospect, is_silent: bool) {
-        let rank = Rank { is_silent, prospect };
+        let is_frozen = self.handshake_waits.get(&address).is_some_and(|waits| *waits > HANDSHAKE_WAITS_MAX);
+        let rank = Rank { is_silent: is_silent || is_frozen, prospect };
         self.known.entry(address).and_modify(|known| *known = rank.min(*known)).or_insert(rank);
     }
 
@@ -80,12 +81,13 @@ impl Registrars {
 
     /// The agent at this address has answered, although it may not have helped.
     pub(super) fn handle_answer(&mut self, address: &str) {
+        self.handshake_waits.remove(address);
         self.has_reached_cluster |=
             self.known.get(address).is_some_and(|rank| rank.prospect != Prospect::Unknown);
     }
 
     /// Whether the pass should end at this address, whose handshake is late. If all joiners of a large fleet went on to the next voter, all
-    /// voters would be late. But a frozen agent never ends its handshakes, so each address gets only a few such waits.
+    /// voters would be late. But a frozen agent never ends its handshakes, so each address gets only a few such waits, and then comes last.
     pub(super) fn take_handshake_wait(&mut self, address: &str) -> bool {
         let waits = self.handshake_waits.entry(address.to_owned()).or_default();
         *waits = waits.saturating_add(1);
@@ -200,6 +202,10 @@ mod tests {
                 }
                 assert_eq!(address, last_asked);
             }
+
+            assert_eq!(run_pass(&mut registrars, agents)[0], 3);
+            registrars.handle_answer("5");
+            assert_eq!(run_pass(&mut registrars, agents)[0], 5);
         }
     }
 

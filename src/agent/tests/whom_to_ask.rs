@@ -316,6 +316,26 @@ fn agent_keeps_asking_the_host_at_which_it_has_met_itself() {
 }
 
 #[test]
+fn relays_wait_only_while_many_hosts_are_due_and_no_decision_can_leave_one_out() {
+    let is_patient = |list, members, number, change: fn(&mut Situation)| {
+        let mut fleet = Fleet::new(list, members);
+        let mut situation = fleet.situation(number);
+        change(&mut situation);
+        fleet.peer(number).machine.begin_round(Moment::ZERO, situation).is_patient()
+    };
+
+    assert!(is_patient(ListKind::Complete, 0, 50, |_| {}), "a newcomer waits for each listed host");
+    assert!(is_patient(ListKind::Complete, VOTERS, 1, |it| it.has_cluster = true), "a member forms nothing");
+    assert!(is_patient(ListKind::Hints, VOTERS, 1, |it| it.has_cluster = true), "nor does one with hints");
+
+    assert!(!is_patient(ListKind::Complete, 99, 1, |it| it.has_cluster = true), "only one host is due");
+    assert!(!is_patient(ListKind::Hints, 0, 50, |_| {}), "a silent hint doesn't prevent a cluster");
+    assert!(!is_patient(ListKind::Complete, 0, 50, |it| it.has_cluster = true), "it may reopen its cluster");
+    let add_secondary_host = |it: &mut Situation| it.listing.secondary = hosts([SIZE]);
+    assert!(!is_patient(ListKind::Complete, 0, 50, add_secondary_host), "that host may stay silent");
+}
+
+#[test]
 fn stored_cluster_asks_all_before_it_votes() {
     let mut fleet = Fleet::new(ListKind::Complete, 99);
     fleet.peer(50).cluster = Some(2);

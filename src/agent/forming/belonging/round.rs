@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{
     protocol::Pause,
     reasons::{Failures, Hindrances, Wait, WaitFor},
+    sampling::SAMPLE_SIZE,
 };
 use crate::{config::AddressKind, rpc::Introduction, types::ClusterId};
 
@@ -118,6 +119,11 @@ impl Round {
     /// For the choice of the next calls, and of the advice. A decision takes a [`WholeRound`](super::whole_round::WholeRound).
     pub(super) fn is_partial(&self) -> bool {
         self.unasked > 0
+    }
+
+    /// Whether more hosts were worth asking than a sample has.
+    pub(super) fn has_many_hosts(&self) -> bool {
+        self.due > SAMPLE_SIZE
     }
 
     /// The time until the next round of an agent that waits.

@@ -14,7 +14,7 @@ use super::{
     Context,
     contacts::{HINTS_PER_ROUND, HINTS_PER_ROUND_OF_MEMBER, Hints},
     round::{Listing, Round},
-    sampling::{Asker, SAMPLE_SIZE},
+    sampling::Asker,
 };
 
 /// What an agent knows at the beginning of a round.
@@ -29,8 +29,18 @@ pub(crate) struct Situation {
     pub(crate) local_hosts: BTreeSet<String>,
     /// The listed hosts of voters that advertise a name, and have not answered there. A roll call must know them when the name is gone.
     pub(crate) voter_hosts: BTreeSet<String>,
+    /// Whether it belongs to a cluster, or has promised to join one.
+    pub(crate) has_cluster: bool,
     /// `None` unless its node runs.
     pub(crate) members: Option<Members>,
+}
+
+impl Situation {
+    /// Whether the agent may form or reopen a cluster although a host is silent. A newcomer with a complete list waits for each host.
+    fn may_decide_without_silent_host(&self) -> bool {
+        let awaits_all_hosts = self.listing.is_complete() && self.listing.secondary.is_empty();
+        self.members.is_none() && (self.has_cluster || !awaits_all_hosts)
+    }
 }
 
 /// The addresses of the members, as a running node sees them.
@@ -70,12 +80,17 @@ pub(crate) struct RoundCalls {
     pub(super) callers: BTreeSet<String>,
     /// Without its answers.
     pub(super) round: Round,
+    /// Whether a host whose answer comes too late may be left out of a decision to form or reopen a cluster.
+    needs_quick_answers: bool,
 }
 
 impl RoundCalls {
-    /// Whether more hosts are worth asking than a sample has.
-    pub(crate) fn has_many_hosts(&self) -> bool {
-        self.round.due > SAMPLE_SIZE
+    /// Whether a silent host gets more time before the agent asks relays for it.
+    ///
+    /// Many hosts are due while a large fleet starts or has no leader. Then most silent peers are only busy, and relays would add to
+    /// their work.
+    pub(crate) fn is_patient(&self) -> bool {
+        self.round.has_many_hosts() && !self.needs_quick_answers
     }
 }
 
@@ -125,6 +140,7 @@ pub(super) fn choose(
 
 /// The listed hosts, the missed members, and the contacts whose turn it is.
 fn with_discovery(context: &mut Context, situation: Situation, asker: Option<Asker>) -> RoundCalls {
+    let needs_quick_answers = situation.may_decide_without_silent_host();
     let Situation { listing, hints, own_address, own_hosts, members, .. } = situation;
     let has_leader = members.as_ref().is_some_and(Members::has_leader);
     let Members { mut known, missed, .. } = members.unwrap_or_default();
@@ -160,11 +176,12 @@ fn with_discovery(context: &mut Context, situation: Situation, asker: Option<Ask
         due: hosts.len(),
         ..Round::default()
     };
-    RoundCalls { hosts, unnamed: due.callers, known, callers, round }
+    RoundCalls { hosts, unnamed: due.callers, known, callers, round, needs_quick_answers }
 }
 
 /// The same for founders, or members to join.
 fn with_fixed_list(context: &mut Context, situation: Situation, has_conflict: bool) -> RoundCalls {
+    let needs_quick_answers = situation.may_decide_without_silent_host();
     let listed: BTreeSet<String> = context.rules.fixed_addresses.iter().cloned().collect();
     let callers = context.contacts.callers();
     let mut named = BTreeSet::new();
@@ -193,5 +210,6 @@ fn with_fixed_list(context: &mut Context, situation: Situation, has_conflict: bo
 
     let hosts = &named | &unnamed;
     let round = Round { listing: situation.listing, beyond_source: &hosts - &listed, ..Round::default() };
-    RoundCalls { hosts, unnamed: &unnamed - &named, known: BTreeSet::new(), callers, round }
+    let unnamed = &unnamed - &named;
+    RoundCalls { hosts, unnamed, known: BTreeSet::new(), callers, round, needs_quick_answers }
 }

@@ -18,7 +18,6 @@ use super::{
     newcomer::{Decision, Founding, Newcomer, has_rivals},
     protocol::{Action, Event, Formation, Loss, Meeting, Pause, Question},
     reasons::{Hindrance, Wait, WaitFor},
-    sampling::SAMPLE_SIZE,
     succession::LEADERLESS_ELECTIONS,
 };
 use crate::{
@@ -241,7 +240,7 @@ fn readiness(newcomer: &Newcomer<'_>) -> Readiness {
     }
 
     // In a small fleet, each peer asks all of its hints itself. And an agent with a complete list would take these hosts for listed ones.
-    if round.due <= SAMPLE_SIZE || round.agents.values().any(has_complete_list) {
+    if !round.has_many_hosts() || round.agents.values().any(has_complete_list) {
         return Readiness::HintsSettled { met_newcomers: Vec::new() };
     }
     let without_cluster = round.agents.iter().filter(|(_, agent)| agent.cluster.is_none());

@@ -36,16 +36,10 @@ impl Meetings {
     pub(crate) async fn round(&self, running: Option<&Consensus>) -> Round {
         let first_answer_time = self.measured_answer_time();
         let situation = self.situation(running).await;
-        let awaits_all_hosts = situation.listing.is_complete() && situation.listing.secondary.is_empty();
         let now = self.settings.clock.now();
         let mut calls = self.live.belonging.lock().begin_round(now, situation);
         let known = std::mem::take(&mut calls.known);
-
-        // Many hosts are due while a large fleet starts or has no leader. Then most silent peers are only busy, and relays would add to
-        // their work. But an agent that may form or reopen a cluster beside a silent host needs that host's answer as soon as possible.
-        let is_silence_harmless =
-            running.is_some() || awaits_all_hosts && self.bootstrapper.cluster().is_none();
-        self.settings.backends.routes.set_patient(calls.has_many_hosts() && is_silence_harmless);
+        self.settings.backends.routes.set_patient(calls.is_patient());
 
         let meetings = calls.hosts.iter().map(|host| {
             let cluster = if calls.unnamed.contains(host) { None } else { self.bootstrapper.cluster() };
@@ -87,6 +81,7 @@ impl Meetings {
     async fn situation(&self, running: Option<&Consensus>) -> Situation {
         let mut situation = Situation {
             own_address: self.live.address.get(),
+            has_cluster: self.bootstrapper.cluster().is_some(),
             members: running.map(|consensus| self.members(consensus)),
             ..Situation::default()
         };

@@ -1,7 +1,7 @@
 //! `FaultPlan::aimed_at_holders` finds the bugs of writers under guards, and passes the correct writers. `planted_bugs/peers.rs` has a
 //! coordinator and its workers.
 //!
-//! With full effort, 5 of 20 seeds must find each bug, and the correct programs must pass 200 seeds.
+//! 5 of 20 seeds must find each bug. With full effort, the correct programs must pass 200 seeds.
 
 #![expect(clippy::disallowed_methods, reason = "these programs are ordinary tokio code")]
 
@@ -21,7 +21,6 @@ use tokio::{task::JoinSet, time::sleep};
 
 use crate::{
     MS, S,
-    effort::count,
     seeds::{run_seeds, seeds},
 };
 
@@ -174,10 +173,10 @@ fn run_writers(cluster: SimBuilder, shape: Shape, way: Way, bug: Option<Bug>) ->
     if has_progress || bug.is_some() { Ok(()) } else { Err("no progress".to_owned()) }
 }
 
-/// Asserts for each program that enough of 20 seeds fail: five with full effort, and otherwise one.
+/// Asserts for each program that five of 20 seeds fail.
 #[expect(clippy::print_stdout, reason = "the seeds show how much margin there is")]
 fn assert_are_found<T: Copy + Debug>(programs: &[T], run: impl Fn(u64, T) -> Result<(), String>) {
-    let needed = count(1, 5) as usize;
+    let needed = 5;
     let is_missed = |program: &&T| {
         let found: Vec<_> = (0..20).filter(|seed| run(*seed, **program).is_err()).take(needed).collect();
         println!("{program:?}: found by the seeds {found:?}");

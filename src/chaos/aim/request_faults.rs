@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::{
     LONG_PAUSE_HEAD_START, SITE_WAIT, SUCCESSOR_TIME, WRITE_TIME, end_early, receive_within,
-    requests::{HeldRequest, SuccessorRequest},
+    requests::{Arrival, HeldRequest, RequestKind, SuccessorRequest},
     time_until_grant,
 };
 use crate::{
@@ -102,7 +102,8 @@ impl RequestFault<'_> {
 
     pub(super) async fn delay_request(&self, rng: &mut Rng, inject: &impl AsyncFn(ScheduledFault)) {
         let sim = self.sim;
-        let Some(late) = self.catch_request(rng, inject).await else { return };
+        let (kind, arrival) = sim.aim().requests.borrow_mut().choose_late_request(sim.seed());
+        let Some(late) = self.catch_request(kind, inject).await else { return };
 
         // An isolated holder goes on, and still reaches its database. But only a pause ends the lease of another provider.
         let holder = Target::Agent(late.agent);
@@ -115,7 +116,7 @@ impl RequestFault<'_> {
 
         // If no successor comes, the request arrives at the end of that fault.
         if let Either::Second(()) =
-            runtime::select2(inject(fault), self.deliver_at_successor(late, rng)).await
+            runtime::select2(inject(fault), self.deliver_at_successor(late, arrival, rng)).await
         {
             end_early(sim, self.number, undo);
         }
@@ -124,11 +125,11 @@ impl RequestFault<'_> {
 
     async fn catch_request(
         &self,
-        rng: &mut Rng,
+        kind: Option<RequestKind>,
         inject: &impl AsyncFn(ScheduledFault),
     ) -> Option<HeldRequest> {
         let requests = &self.sim.aim().requests;
-        let mut hit = requests.borrow_mut().expect_holder(rng, self.sim.now());
+        let mut hit = requests.borrow_mut().expect_holder(kind, self.sim.now());
         if let Ok(request) = runtime::timeout(QUIET_TIME.min(self.left()), &mut hit).await {
             return request.ok();
         }
@@ -144,8 +145,8 @@ impl RequestFault<'_> {
         request.ok()
     }
 
-    async fn deliver_at_successor(&self, late: HeldRequest, rng: &mut Rng) {
-        let comes_first = rng.below(2) == 0;
+    async fn deliver_at_successor(&self, late: HeldRequest, arrival: Arrival, rng: &mut Rng) {
+        let comes_first = arrival == Arrival::BeforeSuccessor;
         let request = if comes_first && rng.below(4) == 0 {
             SuccessorRequest::AfterOthers(rng.below(4))
         } else {

@@ -111,6 +111,13 @@ impl Choice {
     }
 }
 
+/// Whether a late request arrives before or after the successor's request that the fault waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Arrival {
+    BeforeSuccessor,
+    AfterSuccessor,
+}
+
 /// Which request of a successor a fault waits for.
 pub(super) enum SuccessorRequest {
     FirstOf(RequestKind),
@@ -149,17 +156,43 @@ pub(in crate::chaos) struct Requests {
     /// In the order of their grants.
     leases: Vec<HeldLease>,
     kinds: Vec<SeenKind>,
+    /// How many late requests have been chosen.
+    late_requests: u64,
     to_hold: Option<(Goal, oneshot::Sender<HeldRequest>)>,
     to_lose: Vec<(Choice, Interception, oneshot::Sender<Unanswered>)>,
 }
 
 impl Requests {
-    pub(super) fn expect_holder(&mut self, rng: &mut Rng, now: Duration) -> oneshot::Receiver<HeldRequest> {
-        let mut lots = Vec::new();
-        for seen in self.kinds.iter().filter(|seen| seen.lease.is_some()) {
-            lots.extend(std::iter::repeat_n(&seen.kind, if seen.is_in_loop { LOOP_WEIGHT } else { 1 }));
+    /// Chooses the kind of the next late request, and when it arrives.
+    ///
+    /// A bug may show with only one kind and one arrival, and a run has time for few late requests. Random choices would often
+    /// repeat each other. So the late requests of a run take the kinds in turn, and change the arrival after each pass.
+    pub(super) fn choose_late_request(&mut self, seed: u64) -> (Option<RequestKind>, Arrival) {
+        // The other faults depend on the seed modulo 3. Each of those three plans must begin with every choice.
+        let turn = seed / 3 + self.late_requests;
+        self.late_requests += 1;
+
+        let kinds: Vec<_> = self.kinds.iter().filter(|seen| seen.lease.is_some()).collect();
+        let mut lots = kinds.clone();
+        for _ in 1..LOOP_WEIGHT {
+            lots.extend(kinds.iter().filter(|seen| seen.is_in_loop));
         }
-        self.wait_for(Goal::Holder(Choice::among(&lots, rng, now)))
+
+        // The arrivals also change with each cycle through all lots, so that a kind with one lot gets both.
+        let cycle_length = lots.len().max(1) as u64;
+        let place = turn % cycle_length;
+        let pass = place / kinds.len().max(1) as u64 + turn / cycle_length;
+        let arrival = if pass.is_multiple_of(2) { Arrival::BeforeSuccessor } else { Arrival::AfterSuccessor };
+        (lots.get(place as usize).map(|seen| seen.kind.clone()), arrival)
+    }
+
+    /// Without a kind, it waits for any request of a holder.
+    pub(super) fn expect_holder(
+        &mut self,
+        kind: Option<RequestKind>,
+        now: Duration,
+    ) -> oneshot::Receiver<HeldRequest> {
+        self.wait_for(Goal::Holder(Choice { kind, since: now, misses: 0 }))
     }
 
     pub(super) fn expect_successor(
@@ -265,5 +298,42 @@ impl Requests {
 
     pub(in crate::chaos) fn handle_process_end(&mut self, agent: usize) {
         self.leases.retain(|lease| lease.agent != agent);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A holder has sent each of these requests, and has repeated those that it names twice.
+    fn after_requests(sent: &[&str]) -> Requests {
+        let mut requests = Requests::default();
+        for what in sent {
+            requests.count(&RequestKind::new(Location::caller(), what), Some(LeaseKey(1)));
+        }
+        requests
+    }
+
+    /// Whether the next `count` late requests have each of these kinds with each arrival.
+    fn tries_all(mut requests: Requests, seed: u64, count: usize, kinds: &[&str]) -> bool {
+        let choices: Vec<_> = (0..count).map(|_| requests.choose_late_request(seed)).collect();
+        let has = |word, arrival| {
+            choices.iter().any(|(kind, chosen)| kind.as_ref().unwrap().1 == word && *chosen == arrival)
+        };
+        kinds.iter().all(|word| has(*word, Arrival::BeforeSuccessor) && has(*word, Arrival::AfterSuccessor))
+    }
+
+    #[test]
+    fn four_late_requests_try_both_kinds_of_a_loop_with_both_arrivals() {
+        for seed in 0..20 {
+            let requests = after_requests(&["read", "write", "read", "write"]);
+            assert!(tries_all(requests, seed, 4, &["read", "write"]), "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn kinds_outside_of_the_loop_get_both_arrivals_too() {
+        let sent = ["open", "fence", "load", "announce", "write", "write"];
+        assert!(tries_all(after_requests(&sent), 0, 20, &sent));
     }
 }

@@ -25,6 +25,9 @@ COMMANDS = {
 }
 WRITES = "this replica writes"
 
+# A shell ignores SIGINT for its background jobs, and the replicas would inherit that.
+signal.signal(signal.SIGINT, signal.default_int_handler)
+
 
 def post(port, note):
     """Whether the note is acknowledged. The note is its own key."""

@@ -69,6 +69,9 @@ pub(in crate::chaos) fn random_request_faults(
             add(start, rng.between(500, 8_000), random_cut(&mut rng, agents));
         }
     }
+
+    // With successive numbers, the late requests skip no turn of `Requests::choose_late_request`.
+    faults.sort_by_key(|scheduled| scheduled.fault != Fault::LateRequest);
     faults
 }
 
@@ -102,7 +105,11 @@ impl RequestFault<'_> {
 
     pub(super) async fn delay_request(&self, rng: &mut Rng, inject: &impl AsyncFn(ScheduledFault)) {
         let sim = self.sim;
-        let (kind, arrival) = sim.aim().requests.borrow_mut().choose_late_request(sim.seed());
+
+        // The turn follows from the fault's number, so it stays the same when shrinking leaves out other faults.
+        let first_turn = Rng::of(sim.seed(), RngStream::LateRequests).next_u64();
+        let turn = first_turn.wrapping_add(self.number as u64);
+        let (kind, arrival) = sim.aim().requests.borrow().choose_late_request(turn);
         let Some(late) = self.catch_request(kind, inject).await else { return };
 
         // An isolated holder goes on, and still reaches its database. But only a pause ends the lease of another provider.

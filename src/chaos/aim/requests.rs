@@ -118,6 +118,10 @@ pub(super) enum Arrival {
     AfterSuccessor,
 }
 
+impl Arrival {
+    const ALL: [Self; 2] = [Self::BeforeSuccessor, Self::AfterSuccessor];
+}
+
 /// Which request of a successor a fault waits for.
 pub(super) enum SuccessorRequest {
     FirstOf(RequestKind),
@@ -156,34 +160,31 @@ pub(in crate::chaos) struct Requests {
     /// In the order of their grants.
     leases: Vec<HeldLease>,
     kinds: Vec<SeenKind>,
-    /// How many late requests have been chosen.
-    late_requests: u64,
     to_hold: Option<(Goal, oneshot::Sender<HeldRequest>)>,
     to_lose: Vec<(Choice, Interception, oneshot::Sender<Unanswered>)>,
 }
 
 impl Requests {
-    /// Chooses the kind of the next late request, and when it arrives.
+    /// Chooses the kind of a late request, and when it arrives.
     ///
-    /// A bug may show with only one kind and one arrival, and a run has time for few late requests. Random choices would often
-    /// repeat each other. So the late requests of a run take the kinds in turn, and change the arrival after each pass.
-    pub(super) fn choose_late_request(&mut self, seed: u64) -> (Option<RequestKind>, Arrival) {
-        // The other faults depend on the seed modulo 3. Each of those three plans must begin with every choice.
-        let turn = seed / 3 + self.late_requests;
-        self.late_requests += 1;
-
-        let kinds: Vec<_> = self.kinds.iter().filter(|seen| seen.lease.is_some()).collect();
-        let mut lots = kinds.clone();
-        for _ in 1..LOOP_WEIGHT {
-            lots.extend(kinds.iter().filter(|seen| seen.is_in_loop));
+    /// A bug may show with only one pair of a kind and an arrival, and a run has time for few late requests. Independent choices would
+    /// often repeat each other. So successive turns go through a list of all pairs, in which those of a loop stand more often.
+    pub(super) fn choose_late_request(&self, turn: u64) -> (Option<RequestKind>, Arrival) {
+        let mut pairs = Vec::new();
+        for repetition in 0..LOOP_WEIGHT {
+            let is_listed = |seen: &&SeenKind| seen.lease.is_some() && (repetition == 0 || seen.is_in_loop);
+            for arrival in Arrival::ALL {
+                pairs.extend(self.kinds.iter().filter(is_listed).map(|seen| (Some(&seen.kind), arrival)));
+            }
         }
 
-        // The arrivals also change with each cycle through all lots, so that a kind with one lot gets both.
-        let cycle_length = lots.len().max(1) as u64;
-        let place = turn % cycle_length;
-        let pass = place / kinds.len().max(1) as u64 + turn / cycle_length;
-        let arrival = if pass.is_multiple_of(2) { Arrival::BeforeSuccessor } else { Arrival::AfterSuccessor };
-        (lots.get(place as usize).map(|seen| seen.kind.clone()), arrival)
+        // No holder has sent a request yet, so any kind will do.
+        if pairs.is_empty() {
+            pairs.extend(Arrival::ALL.map(|arrival| (None, arrival)));
+        }
+
+        let (kind, arrival) = pairs[(turn % pairs.len() as u64) as usize];
+        (kind.cloned(), arrival)
     }
 
     /// Without a kind, it waits for any request of a holder.
@@ -303,6 +304,8 @@ impl Requests {
 
 #[cfg(test)]
 mod tests {
+    use std::ops::Range;
+
     use super::*;
 
     /// A holder has sent each of these requests, and has repeated those that it names twice.
@@ -314,26 +317,34 @@ mod tests {
         requests
     }
 
-    /// Whether the next `count` late requests have each of these kinds with each arrival.
-    fn tries_all(mut requests: Requests, seed: u64, count: usize, kinds: &[&str]) -> bool {
-        let choices: Vec<_> = (0..count).map(|_| requests.choose_late_request(seed)).collect();
-        let has = |word, arrival| {
-            choices.iter().any(|(kind, chosen)| kind.as_ref().unwrap().1 == word && *chosen == arrival)
-        };
-        kinds.iter().all(|word| has(*word, Arrival::BeforeSuccessor) && has(*word, Arrival::AfterSuccessor))
+    /// How many of these turns choose this kind with each arrival.
+    fn count_choices(requests: &Requests, turns: Range<u64>, word: &str) -> [usize; 2] {
+        let choices: Vec<_> = turns.map(|turn| requests.choose_late_request(turn)).collect();
+        Arrival::ALL.map(|arrival| {
+            let with_arrival = choices.iter().filter(|(_, chosen)| *chosen == arrival);
+            with_arrival.filter(|(kind, _)| kind.as_ref().map_or("", |kind| &kind.1) == word).count()
+        })
     }
 
     #[test]
-    fn four_late_requests_try_both_kinds_of_a_loop_with_both_arrivals() {
-        for seed in 0..20 {
-            let requests = after_requests(&["read", "write", "read", "write"]);
-            assert!(tries_all(requests, seed, 4, &["read", "write"]), "seed {seed}");
+    fn any_four_turns_in_a_row_try_both_kinds_of_a_loop_with_both_arrivals() {
+        let requests = after_requests(&["read", "write", "read", "write"]);
+        for first in 0..100 {
+            for word in ["read", "write"] {
+                assert_eq!(count_choices(&requests, first..first + 4, word), [1, 1], "{word} from {first}");
+            }
         }
     }
 
     #[test]
-    fn kinds_outside_of_the_loop_get_both_arrivals_too() {
-        let sent = ["open", "fence", "load", "announce", "write", "write"];
-        assert!(tries_all(after_requests(&sent), 0, 20, &sent));
+    fn kind_outside_of_the_loop_gets_both_arrivals_but_less_often() {
+        let requests = after_requests(&["open", "write", "write"]);
+        assert_eq!(count_choices(&requests, 0..14, "open"), [1, 1]);
+        assert_eq!(count_choices(&requests, 0..14, "write"), [6, 6]);
+    }
+
+    #[test]
+    fn late_request_before_the_first_request_takes_any_kind_with_both_arrivals() {
+        assert_eq!(count_choices(&Requests::default(), 0..2, ""), [1, 1]);
     }
 }

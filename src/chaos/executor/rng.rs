@@ -24,6 +24,8 @@ pub(crate) enum RngStream {
     AimedFault(usize),
     /// The faults that are aimed at the requests of a program.
     RequestFaults,
+    /// The choice with which the late requests of a run begin.
+    LateRequests,
     /// The faults of a swarm.
     SwarmFaults,
     /// An agent's own random numbers: ids, jitter, election timeouts. One stream for each process on a machine.
@@ -76,6 +78,7 @@ impl RngStream {
             Self::Tokio(machine, incarnation) => (17, machine, incarnation),
             Self::AimedFault(number) => (33, number, 0),
             Self::RequestFaults => (34, 0, 0),
+            Self::LateRequests => (35, 0, 0),
         };
         kind << 56 | (machine as u64) << 32 | u64::from(incarnation)
     }

@@ -3,7 +3,7 @@
 use std::{cell::RefCell, rc::Rc, sync::Arc, time::Duration};
 
 use leasehold::{
-    ChangeKind, ClusterHandle, EndReason, LeaseRequest, Mode,
+    ChangeKind, ClusterHandle, EndReason, LeaseRequest, Mode, Token,
     chaos::{Failure, FaultPlan, InjectedBug, NemesisOp, Report, Sim, workload},
 };
 
@@ -131,8 +131,9 @@ fn grant_takes_no_time_from_a_living_holder() {
     assert!(rules.contains(&"L4") && rules.contains(&"L5"), "{failure}");
 }
 
-/// Each agent takes turns at one name, with the shortest ttl that rule L11 covers. Returns the agent of each turn.
-async fn take_turns(sim: Sim, ttl: Duration) -> Vec<usize> {
+/// Each agent takes turns at one name, with the shortest ttl that rule L11 covers. Returns the token of each whole turn: the
+/// lease was still valid when its holder released it.
+async fn take_turns(sim: Sim, ttl: Duration) -> Vec<Token> {
     let turns = Rc::new(RefCell::new(Vec::new()));
     for agent in 0..sim.agents() {
         let turns = turns.clone();
@@ -142,8 +143,10 @@ async fn take_turns(sim: Sim, ttl: Duration) -> Vec<usize> {
             let sim = task_sim.clone();
             async move {
                 let Ok(lease) = handle.lease(NAME).ttl(ttl).acquire().await else { return };
-                turns.borrow_mut().push(agent);
                 sim.sleep(sim.random_duration(MS, ttl / 2)).await;
+                if lease.check().is_ok() {
+                    turns.borrow_mut().push(lease.token());
+                }
                 let _ = lease.release().await;
             }
         });
@@ -166,12 +169,20 @@ fn living_waiters_keep_their_turn_with_lasting_faults() {
             cluster().workload(|sim| take_turns(sim, ttl)).run().map_err(|failure| failure.to_string())?;
         let reaches_majority =
             |name: &str| !faults.cut_off.iter().any(|agent| name == format!("agent-{agent}"));
+
+        // Nobody renews a released lease. So while all disks stall, its expiry can overtake its release.
+        let may_expire = |token: &Token| faults.stall > Duration::ZERO && report.value.contains(token);
+
         let healed = report.history.healed.unwrap();
         for (index, _, changed) in report.history.changes().filter(|(_, at, _)| *at < healed) {
-            if let ChangeKind::LeftQueue { agent, .. }
-            | ChangeKind::Ended { agent, reason: EndReason::Expired, .. } = &changed.change.kind
-                && reaches_majority(agent.as_str())
-            {
+            let agent = match &changed.change.kind {
+                ChangeKind::LeftQueue { agent, .. } => agent,
+                ChangeKind::Ended { agent, token, reason: EndReason::Expired, .. } if !may_expire(token) => {
+                    agent
+                }
+                _ => continue,
+            };
+            if reaches_majority(agent.as_str()) {
                 return Err(format!(
                     "{agent} loses its turn in entry {index}, with a ttl of {ttl:?} and {faults:?}"
                 ));

@@ -170,14 +170,21 @@ fn living_waiters_keep_their_turn_with_lasting_faults() {
         let reaches_majority =
             |name: &str| !faults.cut_off.iter().any(|agent| name == format!("agent-{agent}"));
 
-        // Nobody renews a released lease. So while all disks stall, its expiry can overtake its release.
-        let may_expire = |token: &Token| faults.stall > Duration::ZERO && report.value.contains(token);
+        // Nobody renews a released lease. So while all disks stall, its expiry can overtake its release. That expiry
+        // must be among the first commits after the stall, which is the last fault to begin.
+        let stall_end = faults.settled + faults.stall;
+        let first_commits = stall_end..stall_end + faults.renewal_max();
+        let may_expire = |token: &Token, at: Duration| {
+            faults.stall > Duration::ZERO && first_commits.contains(&at) && report.value.contains(token)
+        };
 
         let healed = report.history.healed.unwrap();
-        for (index, _, changed) in report.history.changes().filter(|(_, at, _)| *at < healed) {
+        for (index, at, changed) in report.history.changes().filter(|(_, at, _)| *at < healed) {
             let agent = match &changed.change.kind {
                 ChangeKind::LeftQueue { agent, .. } => agent,
-                ChangeKind::Ended { agent, token, reason: EndReason::Expired, .. } if !may_expire(token) => {
+                ChangeKind::Ended { agent, token, reason: EndReason::Expired, .. }
+                    if !may_expire(token, at) =>
+                {
                     agent
                 }
                 _ => continue,

@@ -60,6 +60,17 @@ impl<C: Ord + Clone, W> FairQueue<C, W> {
         self.limits.of_each
     }
 
+    /// Whether a caller's requests, in progress or waiting, would all fit if the limit of all were divided equally among the callers.
+    /// With more callers than units, none is within its share.
+    pub(super) fn is_within_share(&self, caller: &C) -> bool {
+        let Some(share) = self.shares.get(caller) else { return true };
+        let equal_part = self.limits.of_all as usize / self.shares.len();
+
+        // Each request costs at least one, so a long backlog needn't be read to its end.
+        let waiting = share.waiting.values().take(equal_part + 1).map(|(cost, _)| *cost as usize);
+        share.in_progress as usize + waiting.sum::<usize>() <= equal_part
+    }
+
     /// Starts a request, if it fits and would pass no other.
     pub(super) fn try_start(&mut self, caller: &C, cost: u32) -> bool {
         if !self.turns.is_empty() || cost > self.limits.of_all - self.in_progress {
@@ -177,6 +188,18 @@ mod tests {
         push(&mut queue, 'a', 1, 1);
         assert_eq!(queue.start_next(), None);
         assert!(queue.try_start(&'b', 2) && !queue.try_start(&'c', 1));
+    }
+
+    #[test]
+    fn share_counts_work_in_progress_and_waiting_and_shrinks_with_more_callers() {
+        let mut queue = Queue::new(Limits { of_all: 8, of_each: 8 });
+        assert!(queue.try_start(&'a', 2));
+        push(&mut queue, 'a', 2, 1);
+        push(&mut queue, 'B', 1, 100);
+        assert!(queue.is_within_share(&'a') && !queue.is_within_share(&'B'));
+
+        push(&mut queue, 'c', 1, 2);
+        assert!(!queue.is_within_share(&'a') && queue.is_within_share(&'c'));
     }
 
     proptest! {

@@ -4,8 +4,9 @@
 //! Too much demand must wait where waiting is free, and not in front of renewals (rule L11):
 //!
 //! 1. Each request has a [`Class`]. The work in progress of each class is limited, and its callers take turns (`fair_queue.rs`).
-//! 2. An acquire that gets no turn within [`ACQUIRE_QUEUE_TIME_MAX`] is refused as busy. So is any request beyond the quotas
-//!    `requests` and `requests_per_peer`, which bound the memory. Renewals and releases each have their own count there.
+//! 2. An acquire that gets no turn within [`ACQUIRE_QUEUE_TIME_MAX`] is refused as busy, unless it comes from the agent's own program
+//!    or from a client within its share ([`Admission::admit_client`]). Any request beyond the quotas `requests` and
+//!    `requests_per_peer` is refused at once, which bounds the memory. Renewals and releases each have their own count there.
 //! 3. A refused client stays with its agent, and sends fewer acquires at a time (`concurrency_limit.rs`). The others wait in its own process, before
 //!    their ttl begins (`src/lease/command_queue.rs`).
 //!
@@ -39,8 +40,8 @@ use crate::{
     },
 };
 
-/// Less than a client waits before it asks another agent as well. But clients of 0.1.1 repeat a refused request at once, so a
-/// shorter time would only cause more messages.
+/// Less than a client waits before it asks another agent as well, so that a flood is not sent twice. But clients of 0.1.1 repeat a
+/// refused request at once, so a shorter time would only cause more messages.
 const ACQUIRE_QUEUE_TIME_MAX: Duration = Duration::from_millis(1_500);
 /// This part of the quota `requests` may be acquires in progress: 512 by default. More would not raise the throughput.
 const REQUESTS_PER_ACQUIRE: usize = 128;
@@ -131,16 +132,40 @@ impl Admission {
         cost: u32,
         within: Duration,
     ) -> Result<Ticket<'_>, Overloaded> {
+        self.enter_and_wait(tenant, class, cost, within, |_| false).await
+    }
+
+    /// Like [`admit`](Self::admit), but an acquire is not refused early while its client asks for no more than its share.
+    ///
+    /// Even the first acquire in the queue waits until admitted work ends, which can take longer than [`ACQUIRE_QUEUE_TIME_MAX`]. A
+    /// refusal would cost such a client a pause and a second wait, for an overload that others cause (rule L11). But without a quorum
+    /// no work ends, and the client should try another agent.
+    ///
+    /// Not for HTTP: there, an acquire that waits keeps one of the connections that renewals need.
+    pub(crate) async fn admit_client(
+        &self,
+        tenant: Tenant,
+        request: &Request,
+        within: Duration,
+        has_quorum: impl Fn() -> bool,
+    ) -> Result<Ticket<'_>, Overloaded> {
+        let may_wait_longer = |ticket: &Ticket<'_>| ticket.is_within_share() && has_quorum();
+        self.enter_and_wait(tenant, Class::of(request), class::cost(request), within, may_wait_longer).await
+    }
+
+    async fn enter_and_wait(
+        &self,
+        tenant: Tenant,
+        class: Class,
+        cost: u32,
+        within: Duration,
+        may_wait_longer: impl Fn(&Ticket<'_>) -> bool,
+    ) -> Result<Ticket<'_>, Overloaded> {
         injected!(EverythingAdmitted => let cost = 0);
-        let is_refused_early = class == Class::Acquire && tenant != Tenant::Own;
-        let within = if is_refused_early { within.min(ACQUIRE_QUEUE_TIME_MAX) } else { within };
         let admitted = match self.enter(tenant, class, cost) {
             Ok((ticket, None)) => Ok(ticket),
             // Boxed, because it would make the futures of all requests larger.
-            Ok((ticket, Some(turn))) => match Box::pin(runtime::timeout(within, turn)).await {
-                Ok(_) => Ok(ticket),
-                Err(runtime::TimedOut) => Err(Overloaded),
-            },
+            Ok((ticket, Some(turn))) => Box::pin(ticket.wait_for_turn(turn, within, may_wait_longer)).await,
             Err(overloaded) => Err(overloaded),
         };
         admitted.inspect_err(|_| crate::metrics::count_overload())
@@ -180,6 +205,33 @@ fn start_waiting(queue: &mut FairQueue<Tenant, oneshot::Sender<()>>) {
     }
 }
 
+impl Ticket<'_> {
+    /// An acquire from outside needs the consent of `may_wait_longer` after each [`ACQUIRE_QUEUE_TIME_MAX`].
+    async fn wait_for_turn(
+        self,
+        mut turn: oneshot::Receiver<()>,
+        mut time_left: Duration,
+        may_wait_longer: impl Fn(&Ticket<'_>) -> bool,
+    ) -> Result<Self, Overloaded> {
+        let may_be_refused_early = self.class == Class::Acquire && self.tenant != Tenant::Own;
+        loop {
+            let wait = if may_be_refused_early { time_left.min(ACQUIRE_QUEUE_TIME_MAX) } else { time_left };
+            if runtime::timeout(wait, &mut turn).await.is_ok() {
+                return Ok(self);
+            }
+
+            time_left -= wait;
+            if time_left.is_zero() || !may_wait_longer(&self) {
+                return Err(Overloaded);
+            }
+        }
+    }
+
+    fn is_within_share(&self) -> bool {
+        lock(&self.admission.state).queues[self.class as usize].is_within_share(&self.tenant)
+    }
+}
+
 impl Drop for Ticket<'_> {
     fn drop(&mut self) {
         let mut state = lock(&self.admission.state);
@@ -201,7 +253,7 @@ impl Drop for Ticket<'_> {
 mod tests {
     use std::pin::pin;
 
-    use futures_util::FutureExt as _;
+    use futures_util::{FutureExt as _, future::join};
 
     use super::*;
 
@@ -275,5 +327,45 @@ mod tests {
         assert!(own.as_mut().now_or_never().is_none());
         drop(all);
         assert!(own.await.is_ok());
+    }
+
+    fn acquire() -> Request {
+        Request::Acquire(crate::state_machine::Acquire::sample("free", 1, "modest"))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn client_within_its_share_gets_its_turn_after_slow_work() {
+        let admission = Admission::new(Quotas::default());
+        let all = at_once(&admission, client("flooder"), Class::Acquire, u32::MAX).unwrap();
+        let slow_work = async {
+            runtime::sleep(3 * ACQUIRE_QUEUE_TIME_MAX).await;
+            drop(all);
+        };
+
+        let request = acquire();
+        let (admitted, ()) =
+            join(admission.admit_client(client("modest"), &request, LONG, || true), slow_work).await;
+        assert!(admitted.is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn client_waits_longer_only_within_its_share_and_its_time_and_with_a_quorum() {
+        let admission = Admission::new(Quotas::default());
+        let _all = at_once(&admission, client("flooder"), Class::Acquire, u32::MAX).unwrap();
+        let period = ACQUIRE_QUEUE_TIME_MAX;
+
+        for (name, within, quorum_lasts, refused_after) in [
+            ("flooder", LONG, LONG, period),
+            ("modest", period / 2, LONG, period / 2),
+            ("modest", period * 5 / 2, LONG, period * 5 / 2),
+            ("modest", LONG, period / 2, period),
+            ("modest", LONG, period * 3 / 2, period * 2),
+        ] {
+            let began = runtime::Stopwatch::start();
+            let has_quorum = || began.elapsed() < quorum_lasts;
+            let admitted = admission.admit_client(client(name), &acquire(), within, has_quorum).await;
+            assert_eq!(admitted.err(), Some(Overloaded));
+            assert_eq!(began.elapsed(), refused_after, "{name}, {within:?}, {quorum_lasts:?}");
+        }
     }
 }

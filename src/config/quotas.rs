@@ -47,8 +47,12 @@ use crate::{
 /// equal share, and so does the program that embeds the agent. So a client that asks for little doesn't wait behind the
 /// backlog of others. Renewals, releases and reads never wait behind acquires.
 ///
-/// An acquire that gets no turn within 1.5 s is refused without an effect, and `leasehold_overload_total` counts it. The
-/// client retries, and sends fewer acquires at a time. At its time limit, the acquire fails with
+/// An acquire that gets no turn within 1.5 s is refused without an effect, and `leasehold_overload_total` counts it. But a
+/// [`Client`](crate::Client) keeps its place while the agent has a quorum, and its open acquires are no more than its share:
+/// 512, divided by the number of client names with an open acquire. The embedding program counts as one such name,
+/// and always keeps its place.
+///
+/// A refused client retries, and sends fewer acquires at a time. At its time limit, the acquire fails with
 /// [`Unavailable`](crate::AcquireError::Unavailable). It fails with [`TimedOut`](crate::AcquireError::TimedOut) instead if it has
 /// only waited behind other acquires of its own process, and no agent has refused anything for 30 s.
 ///

@@ -52,7 +52,7 @@
 //! | log entries are sent again | 400 ms + 2 (R + S) | `raft/elections/peers.rs` |
 //! | another copy of a request is sent | 1.1 s by an agent, 2 s by a client, or twice the usual answer | `lease/answer_times.rs` |
 //! | another renewal is sent | a sixth of the ttl, or twice the usual answer | `lease/renewer/message_times.rs` |
-//! | an acquire without a turn is refused; a client leaves an agent that refuses all | 1.5 s; 5 s | `admission/mod.rs`, `admission/concurrency_limit.rs` |
+//! | an acquire without a turn may be refused; a client leaves an agent that refuses all | 1.5 s; 5 s | `admission/mod.rs`, `admission/concurrency_limit.rs` |
 //! | a learner allows for the handshakes of a new leader, before it asks others | 50 ms for each member beyond 16, up to 5 s | `raft/contact.rs` |
 //! | a relay is looked for | when one of the above suspects a peer, unless that is a learner in a queue of handshakes; at most 12 times a second, except for voters and a leader's first search | `agent/relay/routes.rs` |
 //! | that search asks the relays, if the peer is silent | after 100 ms; while a round has more than five hosts to ask, after 1 s and the end of the direct handshake, unless for Raft, a voter, or a decision to form or reopen a cluster | `agent/relay/search.rs` |

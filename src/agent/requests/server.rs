@@ -197,9 +197,10 @@ impl AgentServer {
             Role::Member => None,
             Role::Client | Role::Reader => {
                 let tenant = Tenant::Client(caller.role, caller.agent.clone());
-                match self.start.live.admission.admit(tenant, &request, timeout).await {
+                let has_quorum = || node.consensus().has_quorum();
+                match self.start.live.admission.admit_client(tenant, &request, timeout, has_quorum).await {
                     Ok(ticket) => Some(ticket),
-                    Err(Overloaded) if node.consensus().has_quorum() => return Err(RequestRefusal::busy()),
+                    Err(Overloaded) if has_quorum() => return Err(RequestRefusal::busy()),
                     // A client stays with a busy agent, but this one is only full because nothing ends.
                     Err(Overloaded) => {
                         let text = "the agent has no contact to a majority of the voters".to_owned();
@@ -306,7 +307,9 @@ impl AgentServer {
         }
         let (tenant, within) =
             (Tenant::Client(caller.role, caller.agent.clone()), timed.timeout.min(REQUEST_TIMEOUT_MAX));
-        let admitted = self.start.live.admission.admit(tenant, &timed.request, within).await;
+        let has_quorum = || node.consensus().has_quorum();
+        let admitted =
+            self.start.live.admission.admit_client(tenant, &timed.request, within, has_quorum).await;
         let _ticket = admitted.map_err(|Overloaded| RequestRefusal::busy())?;
         let response = member_calls::ask((node, &**transport), member, &timed.request, within).await;
         respond(caller, &response.unwrap_or_else(Response::Failed))

@@ -60,7 +60,8 @@ fn acquires_without_a_limit_outlast_refusals_that_follow_an_unanswered_batch() {
         let patient = client_of(&sim, "patient", &[0]).await;
         drop(patient.acquire("first").await.unwrap());
         (0..3).for_each(|agent| sim.nemesis(NemesisOp::Disk { agent, fault: DiskFault::Stall(40 * S) }));
-        let acquires = join_all((0..8).map(|number| {
+        // More than its share beside the flood, or the agent would not refuse them early.
+        let acquires = join_all((0..64).map(|number| {
             let client = patient.clone();
             sim.spawn_on(0, async move { client.acquire(&number.to_string()).await.map(drop) })
         }));

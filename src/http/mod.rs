@@ -13,7 +13,10 @@
 //! // Reads need no bearer token here, because only this machine can reach the address.
 //! let listener = HttpApi::new(&agent).token("a-long-random-secret").listen("127.0.0.1:0").await?;
 //! println!("http://{}/v1/leases", listener.address());
-//! # drop(listener); agent.shutdown().await; Ok(()) }
+//!
+//! // The port answers only while this task runs.
+//! let server = tokio::spawn(listener.run());
+//! # server.abort(); agent.shutdown().await; Ok(()) }
 //! ```
 //!
 //! The [user guide](crate::guide::http) shows how to use leases over HTTP, and `GET /v1/openapi.json` describes every

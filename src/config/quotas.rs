@@ -47,14 +47,20 @@ use crate::{
 /// equal share, and so does the program that embeds the agent. So a client that asks for little doesn't wait behind the
 /// backlog of others. Renewals, releases and reads never wait behind acquires.
 ///
-/// An acquire that gets no turn within 1.5 s is refused without an effect, and `leasehold_overload_total` counts it. But a
-/// [`Client`](crate::Client) keeps its place while the agent has a quorum, and its open acquires are no more than its share:
-/// 512, divided by the number of client names with an open acquire. The embedding program counts as one such name,
-/// and always keeps its place.
+/// An acquire that gets no turn within 1.5 s is refused without an effect, and `leasehold_overload_total` counts the refused
+/// message. The client retries, and sends fewer acquires at a time. Two callers wait on instead:
 ///
-/// A refused client retries, and sends fewer acquires at a time. At its time limit, the acquire fails with
-/// [`Unavailable`](crate::AcquireError::Unavailable). It fails with [`TimedOut`](crate::AcquireError::TimedOut) instead if it has
-/// only waited behind other acquires of its own process, and no agent has refused anything for 30 s.
+/// - A [`Client`](crate::Client) whose open acquires are no more than its share, while the agent has a quorum. The share is
+///   512, divided by the number of callers that have an open acquire at this agent.
+/// - The embedding program.
+///
+/// If an acquire reaches its time limit, the error depends on how far it has come:
+///
+/// | the acquire | error |
+/// | --- | --- |
+/// | got no turn at the agent | [`Unavailable`](crate::AcquireError::Unavailable) |
+/// | got its turn, but no answer | [`Unknown`](crate::AcquireError::Unknown) |
+/// | has only waited behind other acquires of its own process | [`TimedOut`](crate::AcquireError::TimedOut), or `Unavailable` if an agent has refused this client in the last 30 s |
 ///
 /// One client can have any number of waiters. Up to 768 learn of their grant at once, preferably those at the front of a
 /// queue. The others poll: every second with 1,600 waiters, and every 5 s with 8,000 or more.

@@ -13,7 +13,7 @@ use super::{
 use crate::harness::{Process, command, json_lines, leasehold};
 
 const RECORDINGS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/released");
-const RELEASES: [&str; 8] = ["0.1.0", "0.1.1", "0.1.2", "0.1.3", "0.1.4", "0.1.5", "0.1.6", "0.1.7"];
+const RELEASES: [&str; 9] = ["0.1.0", "0.1.1", "0.1.2", "0.1.3", "0.1.4", "0.1.5", "0.1.6", "0.1.7", "0.1.8"];
 
 /// A folder with the data directory, and what the released program reported about it.
 fn unpack(release: &str) -> (TempDir, Value) {

@@ -35,7 +35,7 @@ use std::{cell::Cell, ops::RangeInclusive};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// The newest format version that this release knows.
-pub(crate) const FORMAT_VERSION: u8 = 5;
+pub(crate) const FORMAT_VERSION: u8 = 6;
 /// The version of release 0.1.0. Every later release supports it.
 pub(crate) const OLDEST_FORMAT_VERSION: u8 = 1;
 /// The versions of programs before release 0.1.0. They have another encoding, and no later release speaks them.

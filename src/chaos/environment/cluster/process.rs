@@ -178,6 +178,7 @@ impl SimCluster {
             0 => OLDEST_FORMAT_VERSION,
             1 => crate::state_machine::SETS_VERSION,
             2 => FORMAT_VERSION,
+            3 => crate::state_machine::BATCHES_VERSION,
             _ => ARTIFICIAL_VERSION,
         };
         self.0.disks.iter().map(|disk| disk.version()).fold(chosen, u8::max)

@@ -7,7 +7,7 @@ mod lan;
 mod secret;
 mod warnings;
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 use super::{Agent, backends::Backends};
 use crate::{
@@ -104,7 +104,7 @@ pub struct AgentBuilder {
     start_within: Option<Duration>,
     host: HostSettings,
     permissions: Permissions,
-    allowed: Vec<(Role, String)>,
+    allowed: BTreeMap<Role, Vec<String>>,
     clock: Arc<dyn Clock>,
     pub(crate) backends: Backends,
 }
@@ -139,7 +139,7 @@ impl Default for AgentBuilder {
             start_within: None,
             host: HostSettings::default(),
             permissions: Permissions::default(),
-            allowed: Vec::new(),
+            allowed: BTreeMap::new(),
             clock: Arc::new(SystemClock),
             backends: Backends::default(),
         }
@@ -442,9 +442,9 @@ impl AgentBuilder {
 
     /// Allows only these names to connect in this role, according to their certificates. Call it again to add names.
     /// Without a list, a role accepts every certificate of the authority. The agent also doesn't connect to
-    /// unlisted members. Needs TLS.
+    /// unlisted members. Needs TLS. The start refuses an empty list.
     pub fn allow<S: Into<String>>(mut self, role: Role, names: impl IntoIterator<Item = S>) -> Self {
-        self.allowed.extend(names.into_iter().map(|name| (role, name.into())));
+        self.allowed.entry(role).or_default().extend(names.into_iter().map(Into::into));
         self
     }
 

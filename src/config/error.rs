@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{TlsFault, address::address_mistake};
 use crate::types::{
-    Diagnose, Diagnostic, NameError,
+    Diagnose, Diagnostic, NameError, Role,
     limits::{ADDRESS_BYTES_MAX, FOUNDERS_MAX, MEMBERS_MAX, VOTERS_MAX, ZONE_BYTES_MAX},
     set_by, setting, text, user,
 };
@@ -183,6 +183,11 @@ pub enum ConfigFault {
     },
     /// Names are restricted, but without TLS an agent can claim any name.
     AllowWithoutTls,
+    /// A list of allowed names is empty.
+    EmptyAllowList {
+        /// The role that the list is for.
+        role: Role,
+    },
     /// An environment variable has a wrong value, or contradicts another one.
     Variable {
         /// The name of the variable.
@@ -386,6 +391,10 @@ impl Diagnose for ConfigFault {
                 "; only on a fully trusted network, permit plaintext",
                 set_by("AgentBuilder::danger_plaintext")
             ]),
+            Self::EmptyAllowList { role } => {
+                text!["the list of allowed {role}s", set_by("AgentBuilder::allow"), " is empty"]
+                    .help(text!["give a name, or leave the list out to accept every {role}"])
+            }
             Self::AllowWithoutTls => {
                 text!["a list of allowed names needs TLS, because without it an agent can claim any name"]
                     .help(text![

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{
     duration,
-    names::unread_agent_variables,
+    names::{refuse_misspelt_variables, unread_agent_variables},
     quotas,
     security::{self, Security},
     variables::{Variables, parse_count},
@@ -40,8 +40,11 @@ impl AgentBuilder {
     ///
     /// # Errors
     /// [`ConfigError`] with each variable that can't be read. `LEASEHOLD_PERMISSIONS` is refused, because only the CLI reads that
-    /// file, and the agent would accept everyone without it. [`start`](Self::start) checks the settings as a whole.
+    /// file, and the agent would accept everyone without it. So is a misspelt variable such as `LEASEHOLD_DATADIR`,
+    /// unless the right one is set. [`start`](Self::start) checks the settings as a whole.
     pub fn from_env() -> Result<Self, ConfigError> {
+        refuse_misspelt_variables(|_| false)?;
+
         let mut variables = Variables::default();
         let mut builder = Self::default()
             .discover(variables.text("DISCOVER"))
@@ -91,7 +94,9 @@ impl AgentBuilder {
         }
         for role in Role::ALL {
             let name = format!("ALLOW_{}", role.as_str().to_uppercase());
-            builder = builder.allow(role, variables.parse(&name, parse_names).unwrap_or_default());
+            if let Some(names) = variables.parse(&name, parse_names) {
+                builder = builder.allow(role, names);
+            }
         }
         // Without its permissions, the agent would accept everyone.
         if variables.is_set("PERMISSIONS") {

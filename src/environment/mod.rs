@@ -27,7 +27,7 @@ pub mod values {
     pub use super::{
         builders::process_name,
         duration::parse as parse_duration,
-        names::unread_agent_variables,
+        names::{refuse_misspelt_variables, unread_agent_variables},
         quotas::{QuotaList, parse as parse_quotas},
         variables::{contains_secret, describe_empty_quotes, parse_count, parse_switch},
     };

@@ -1,8 +1,13 @@
-//! The variables that exist, and the warning about all others.
+//! The variables that exist, and what happens to all others.
+//!
+//! `LEASEHOLD_PERMISSION` lacks one letter, and an agent that ignores it accepts every client. So an agent refuses a
+//! variable that is probably a misspelt setting. It can't refuse every unknown variable, because Kubernetes and the
+//! user's own scripts set some, such as `LEASEHOLD_URL`. Those only get a warning.
 
 use std::collections::BTreeSet;
 
 use super::variables::Variables;
+use crate::config::{ConfigError, ConfigFault};
 
 /// The start of every variable's name.
 pub(super) const PREFIX: &str = "LEASEHOLD_";
@@ -56,8 +61,8 @@ pub(super) const SETTINGS: &[&str] = &[
 /// `leasehold run` gives these to its command, except for the last three, which choose a program, seeds and faults for tests.
 const OTHERS: &[&str] =
     &["LEASE_ID", "NAME", "NAMES", "PROGRAM_ID", "SUBTREES", "TOKEN", "PROGRAM", "SEEDS", "FAULTS"];
-/// A setting is suggested for an unknown name if they differ by at most this many typos.
-const SUGGESTION_TYPOS_MAX: usize = 2;
+/// A setting with a name of this length resembles no other word by chance. `URL` is two typos from `TTL`.
+const DISTINCT_CHARS_MIN: usize = 8;
 /// No setting has a longer name, and comparing a very long one is slow.
 const NAME_CHARS_MAX: usize = 64;
 
@@ -67,13 +72,41 @@ const NAME_CHARS_MAX: usize = 64;
 /// Empty variables are left out, and so are those that Kubernetes sets for a service, such as `LEASEHOLD_PORT`.
 #[must_use]
 pub fn unknown_variables() -> Vec<String> {
+    unknown_names().iter().map(|name| warning(name)).collect()
+}
+
+/// Checks that no unknown variable is meant as a setting that the agent lacks. `is_given` tells whether the agent has
+/// the setting of a variable from elsewhere, such as a flag.
+///
+/// # Errors
+/// [`ConfigError`] with each such variable. It contains no values.
+pub fn refuse_misspelt_variables(is_given: impl Fn(&str) -> bool) -> Result<(), ConfigError> {
+    let variables = Variables::default();
+    let is_missing = |setting: &&str| !variables.is_set(setting) && !is_given(&format!("{PREFIX}{setting}"));
+
+    let mut faults = Vec::new();
+    for name in unknown_names() {
+        let mut distinct = similar_settings(&name).into_iter().filter(|setting| is_distinct(setting));
+        if let Some(setting) = distinct.find(is_missing) {
+            faults.push(ConfigFault::Variable {
+                name: format!("{PREFIX}{}", name.escape_debug()),
+                detail: format!(
+                    "it is unknown, and the agent would run without {PREFIX}{setting}; correct its name, or unset it"
+                ),
+            });
+        }
+    }
+    if faults.is_empty() { Ok(()) } else { Err(ConfigError { faults }) }
+}
+
+/// The names, without the prefix, of the variables that are set and that nothing reads.
+fn unknown_names() -> Vec<String> {
     let names: BTreeSet<String> = std::env::vars_os()
         .filter(|(_, value)| !value.to_string_lossy().trim().is_empty())
         .filter_map(|(name, _)| Some(name.to_string_lossy().strip_prefix(PREFIX)?.to_owned()))
         .collect();
     let is_known = |name: &str| SETTINGS.contains(&name) || OTHERS.contains(&name);
-    let unknown = names.iter().filter(|name| !is_known(name) && !describes_a_service(name, &names));
-    unknown.map(|name| warning(name)).collect()
+    names.iter().filter(|name| !is_known(name) && !describes_a_service(name, &names)).cloned().collect()
 }
 
 /// A warning for each variable that is set and that `leasehold agent` reads, but an embedded agent doesn't. `http_call` serves
@@ -109,12 +142,27 @@ fn describes_a_service(name: &str, names: &BTreeSet<String>) -> bool {
     })
 }
 
-fn warning(name: &str) -> String {
+fn is_distinct(setting: &str) -> bool {
+    setting.len() >= DISTINCT_CHARS_MIN
+}
+
+/// The settings that an unknown name may be meant as, the most similar first.
+fn similar_settings(name: &str) -> Vec<&'static str> {
     let usual: String = name.to_uppercase().chars().take(NAME_CHARS_MAX).collect();
-    let typos = |known: &&&str| strsim::damerau_levenshtein(known, &usual);
-    let advice = match SETTINGS.iter().min_by_key(typos).filter(|known| typos(known) <= SUGGESTION_TYPOS_MAX)
-    {
-        Some(known) => format!("did you mean {PREFIX}{known}?"),
+    let typos = |setting: &&str| strsim::damerau_levenshtein(setting, &usual);
+    let is_similar = |setting: &&str| match is_distinct(setting) {
+        true => typos(setting) <= 2 || usual.starts_with(setting),
+        false => typos(setting) <= 1,
+    };
+
+    let mut similar: Vec<&str> = SETTINGS.iter().copied().filter(is_similar).collect();
+    similar.sort_by_key(typos);
+    similar
+}
+
+fn warning(name: &str) -> String {
+    let advice = match similar_settings(name).first() {
+        Some(setting) => format!("did you mean {PREFIX}{setting}?"),
         None => "`leasehold agent --help` lists the variables".to_owned(),
     };
     format!("the variable {PREFIX}{} is unknown, and has no effect; {advice}", name.escape_debug())

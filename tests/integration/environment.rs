@@ -166,6 +166,43 @@ fn only_variables_that_nothing_reads_get_a_warning() {
     assert!(!warnings.concat().contains("hunter2"));
 }
 
+#[test]
+fn agent_refuses_a_variable_that_is_meant_as_a_missing_setting() {
+    let cases = [
+        ("PERMISSION", "PERMISSIONS"),
+        ("PERMISSIONS_FILE", "PERMISSIONS"),
+        ("DATADIR", "DATA_DIR"),
+        ("data_dir", "DATA_DIR"),
+        ("ALOW_MEMBERS", "ALLOW_MEMBER"),
+        ("SECERT_FLIE", "SECRET_FILE"),
+    ];
+    let variables = cases.map(|(name, _)| [(name, "hunter2")]);
+    let Some(case) = run_with(&variables.each_ref().map(|one| &one[..])) else { return };
+    let (name, setting) = cases[case];
+
+    let error = AgentBuilder::from_env().err().unwrap();
+    assert_eq!(refused_variables(&error), [name]);
+    let text = error.to_string();
+    assert!(text.contains(&format!("without LEASEHOLD_{setting};")) && !text.contains("hunter2"), "{text}");
+    assert!(ClientBuilder::from_env().is_ok(), "a client may share the environment with an agent");
+}
+
+#[test]
+fn agent_only_warns_of_other_unknown_variables() {
+    let of_users = "URL HOME LOG VERSION HTTP_PORT SECRET_NAME";
+    let of_run = "NAME NAMES SUBTREES TOKEN LEASE_ID PROGRAM_ID";
+    let of_kubernetes =
+        "PORT SERVICE_HOST DISCOVERY_SERVICE_HOST DISCOVERY_PORT DISCOVERY_PORT_7100_TCP_ADDR";
+    let with_its_setting = "DATA_DIR DATADIR";
+    let names = [of_users, of_run, of_kubernetes, with_its_setting].join(" ");
+    let Some(_) = run_with(&[&Vec::from_iter(names.split(' ').map(|name| (name, "x")))]) else { return };
+
+    assert!(AgentBuilder::from_env().is_ok());
+    let warnings = unknown_variables();
+    let suggestions = warnings.iter().filter(|warning| warning.contains("did you mean")).count();
+    assert_eq!((warnings.len(), suggestions), (7, 1), "{warnings:?}");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn relative_paths_keep_their_meaning_in_another_working_directory() {
     let Some(_) = run_with(&[&[]]) else { return };

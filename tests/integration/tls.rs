@@ -138,6 +138,16 @@ async fn changed_certificate_files_are_read_without_a_reload_call() {
     cluster.stop().await;
 }
 
+#[tokio::test]
+async fn empty_list_of_allowed_names_is_refused() {
+    for role in [Role::Member, Role::Client, Role::Reader] {
+        let builder =
+            leasehold::Agent::builder("a").discover(["127.0.0.1:1"]).secret(leasehold::Secret::generate());
+        let error = builder.allow(role, [""; 0]).start_in_background().await.err().unwrap().to_string();
+        assert!(error.contains(&format!("allowed {role}s")) && error.contains("is empty"), "{error}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_allowed_names_may_connect() {
     let (cluster, issuer) =

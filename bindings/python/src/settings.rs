@@ -204,9 +204,9 @@ pub(crate) struct AgentSettings {
     start_within: Option<f64>,
     tls: Option<Certificates>,
     secret: Option<SecretSource>,
-    allow_members: Vec<String>,
-    allow_clients: Vec<String>,
-    allow_readers: Vec<String>,
+    allow_members: Option<Vec<String>>,
+    allow_clients: Option<Vec<String>>,
+    allow_readers: Option<Vec<String>>,
     danger_plaintext: bool,
 }
 
@@ -250,9 +250,9 @@ impl AgentSettings {
             .with(self.tls.map(Tls::from), AgentBuilder::tls)
             .with(self.secret.map(|secret| secret.read(py)).transpose()?, AgentBuilder::secret)
             .with(self.danger_plaintext.then_some(()), |builder, ()| builder.danger_plaintext())
-            .allow(Role::Member, self.allow_members)
-            .allow(Role::Client, self.allow_clients)
-            .allow(Role::Reader, self.allow_readers))
+            .with(self.allow_members, |builder, names| builder.allow(Role::Member, names))
+            .with(self.allow_clients, |builder, names| builder.allow(Role::Client, names))
+            .with(self.allow_readers, |builder, names| builder.allow(Role::Reader, names)))
     }
 }
 

@@ -179,6 +179,8 @@ def test_released_call_has_the_same_meaning(release: str, path: str) -> None:
 
     defaults = dict(zip(reversed(positional), reversed(released.args.defaults), strict=False))
     defaults |= {name: node for name, node in zip(keywords, released.args.kw_defaults, strict=True) if node}
+    # Since 0.2.0, an empty list of allowed names is refused, so it can't be the default.
+    defaults |= {name: ast.Constant(None) for name in defaults if name.startswith("allow_")}
     for name, node in defaults.items():
         assert parameters[name].default == eval(ast.unparse(node), {"datetime": datetime}), name
     # Raises an error if a new parameter has no default.

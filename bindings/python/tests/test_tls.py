@@ -51,3 +51,9 @@ def test_certificates_protect_a_cluster(tmp_path: Path, monkeypatch: pytest.Monk
         assert address in with_short_timeout(refusal_without_tls)
     with pytest.raises(leasehold.Rejected, match="certificate"):
         leasehold.Agent("b", **settings, tls=member)
+
+
+@pytest.mark.parametrize("names", [[], (), ""])
+def test_empty_list_of_members_is_refused(names: list[str]) -> None:
+    with pytest.raises(leasehold.Rejected, match="allowed members.* is empty"):
+        leasehold.Agent(discover=free_addresses(1), secret=leasehold.Secret.generate(), allow_members=names)

@@ -105,7 +105,9 @@ pub(crate) fn parse(args: Vec<OsString>) -> Result<Cli, CliError> {
     };
     let Some((command, path, given_by)) = find_config(&definition, &args) else {
         let matches = definition.clone().try_get_matches_from(&args);
-        return Ok(into_cli(&matches.map_err(|error| explain(&error).unwrap_or_else(|| error.exit()))?));
+        let matches = matches.map_err(|error| explain(&error).unwrap_or_else(|| error.exit()))?;
+        variables::refuse_misspelt(&definition, &matches, |_| false)?;
+        return Ok(into_cli(&matches));
     };
     let text = file::read_text(&path, file::CONFIG_BYTES_MAX).map_err(|cause| {
         CliError::usage(format!("can't read {path:?}, given by {given_by}")).because(cause)
@@ -128,6 +130,7 @@ pub(crate) fn parse(args: Vec<OsString>) -> Result<Cli, CliError> {
             }
         };
         let Some(overridden) = find_overridden(&definition, &command, &matches, &settings) else {
+            variables::refuse_misspelt(&definition, &matches, |flag| settings.contains_key(flag))?;
             file.warn_about_data_dir(&matches, &settings);
             return Ok(into_cli(&matches));
         };

@@ -67,7 +67,10 @@ fn read_file(path: &Path) -> Result<Permissions, CliError> {
         .map_err(|(line, message)| error(Diagnostic::of(format!("line {line}")).because(message)))?;
     drop(text);
     if file.members.as_ref().is_some_and(Vec::is_empty) {
-        tracing::warn!(file = %path.display(), "`members` is empty, so every member is accepted; list their names");
+        return Err(error(
+            Diagnostic::of("`members` is empty")
+                .help("list their names, or remove the line to accept every member"),
+        ));
     }
     // Otherwise the removal of the last client would admit all others.
     let mut permissions = Permissions::default().only_listed(Role::Client).only_listed(Role::Reader);

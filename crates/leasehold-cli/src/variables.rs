@@ -5,10 +5,10 @@
 
 use std::ffi::{OsStr, OsString};
 
-use clap::{Arg, ArgAction, parser::ValueSource};
+use clap::{Arg, ArgAction, ArgMatches, parser::ValueSource};
 use leasehold::{
     diagnostics::Diagnostic,
-    environment::values::{describe_empty_quotes, parse_switch},
+    environment::values::{describe_empty_quotes, parse_switch, refuse_misspelt_variables},
 };
 
 use crate::{config_file::conflict, credentials, error::CliError};
@@ -110,6 +110,29 @@ pub(crate) fn select(
         command.mut_args(|flag| if used.contains(flag.get_id()) { flag } else { flag.env(None) })
     });
     Ok((definition, turned_off))
+}
+
+/// Keeps an agent from starting without a setting whose variable is misspelt. `is_in_file` tells whether the
+/// configuration file sets a flag.
+pub(crate) fn refuse_misspelt(
+    definition: &clap::Command,
+    matches: &ArgMatches,
+    is_in_file: impl Fn(&str) -> bool,
+) -> Result<(), CliError> {
+    let Some((agent, matches)) = definition.find_subcommand("agent").zip(matches.subcommand_matches("agent"))
+    else {
+        return Ok(());
+    };
+
+    let mut given = Vec::new();
+    for flag in agent.get_arguments() {
+        let Some(name) = flag.get_long() else { continue };
+        if is_in_file(name) || matches.value_source(flag.get_id().as_str()) == Some(ValueSource::CommandLine)
+        {
+            given.push(agent_variable(name));
+        }
+    }
+    refuse_misspelt_variables(|variable| given.iter().any(|other| other == variable)).map_err(CliError::usage)
 }
 
 /// The error for a variable whose value can't be read.

@@ -170,10 +170,16 @@ impl AgentBuilder {
             }
         }
         let mut permissions = std::mem::take(&mut self.permissions);
-        for (role, name) in &self.allowed {
-            match AgentName::new(name) {
-                Ok(name) => permissions = permissions.certificate(*role, name, LeasePermissions::all()),
-                Err(error) => faults.push(error.into()),
+        for (&role, names) in &self.allowed {
+            // A role without names accepts every certificate, which is the opposite of what a list is for.
+            if names.is_empty() {
+                faults.push(ConfigFault::EmptyAllowList { role });
+            }
+            for name in names {
+                match AgentName::new(name) {
+                    Ok(name) => permissions = permissions.certificate(role, name, LeasePermissions::all()),
+                    Err(error) => faults.push(error.into()),
+                }
             }
         }
         // Not shared with agents from clones of this builder.

@@ -43,6 +43,7 @@ def _start_agent(from_env: bool, given: dict[str, Any]) -> _native.Handle:
         ("cluster_name", checked_cluster_name),
         ("listen advertise", lambda address: refuse_secret(address, "an address").strip()),
         ("discover founders join missing_founders", address_list),
+        ("allow_members allow_clients allow_readers", name_list),
         ("data_dir", expanded_path),
         ("ttl ttl_max memory_ttl_max dead_after forget_after", seconds),
         ("start_within", timeout_seconds),
@@ -53,8 +54,6 @@ def _start_agent(from_env: bool, given: dict[str, Any]) -> _native.Handle:
         for keys, convert in conversions
         for key in keys.split()
     }
-    for key in ("allow_members", "allow_clients", "allow_readers"):
-        settings[key] = name_list(given.get(key, ()))
     settings["peers"] = native_lists(given.get("peers", ()))
     settings["secret"] = given_secret(given.get("secret"), given.get("secret_file"))
     settings["danger_plaintext"] = given.get("danger_plaintext", False)
@@ -143,6 +142,7 @@ class Agent(Cluster):
     - `start_within`: after how many seconds the start fails. Without it, the agent waits for the others.
     - `tls`: certificates instead of the secret. Without either, every address must be on this machine.
     - `allow_members`, `allow_clients`, `allow_readers`: the names that may connect. The default is every certificate.
+      An empty list is refused.
     - `danger_plaintext`: allows other addresses without encryption. Only for fully trusted networks.
     """
 
@@ -177,9 +177,9 @@ class Agent(Cluster):
         danger_fixed_membership: bool = False,
         start_within: Duration | None = None,
         tls: Tls | None = None,
-        allow_members: str | Iterable[str] = (),
-        allow_clients: str | Iterable[str] = (),
-        allow_readers: str | Iterable[str] = (),
+        allow_members: str | Iterable[str] | None = None,
+        allow_clients: str | Iterable[str] | None = None,
+        allow_readers: str | Iterable[str] | None = None,
         danger_plaintext: bool = False,
     ) -> None:
         # Tools for errors record the local variables of each frame.
@@ -194,7 +194,8 @@ class Agent(Cluster):
         The variables are those of `leasehold agent`: `LEASEHOLD_` and the flag in capitals, such as
         `LEASEHOLD_DISCOVER` and `LEASEHOLD_SECRET`. The name is in `LEASEHOLD_AGENT_NAME`. An unknown variable that
         begins with `LEASEHOLD_` gets a warning in the log. So does one that has no effect here, such as
-        `LEASEHOLD_HTTP`: only `serve_http` opens that port.
+        `LEASEHOLD_HTTP`: only `serve_http` opens that port. A misspelt variable such as `LEASEHOLD_DATADIR` raises
+        `Rejected`, unless the right one is set.
 
         The `allow_` arguments, and `False` for a `danger_` argument, raise `Rejected` if their variable is set.
         """

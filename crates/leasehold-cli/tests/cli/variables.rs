@@ -100,6 +100,28 @@ fn wrong_variable_is_named() {
     );
 }
 
+#[test]
+fn mistake_switches_no_protection_off() {
+    let ([address], dir) = (free_addresses(), tempfile::tempdir().unwrap());
+    fs::write(dir.path().join("no-members.toml"), "members = []").unwrap();
+    fs::write(dir.path().join("agent.toml"), "zone = \"a\"\ncluster-name = \"app\"").unwrap();
+    let agent = |flags: &[&str], misspelt: &[&str]| {
+        let mut agent = leasehold(&["agent", "--discover", &address, "--expect", "1", "--ttl-max", "2s"]);
+        agent.args(flags).current_dir(dir.path());
+        agent.envs(misspelt.iter().map(|name| (format!("LEASEHOLD_{name}"), "x")));
+        Process::spawn(&mut agent)
+    };
+
+    for flags in [&[][..], &["--config", "agent.toml"]] {
+        agent(flags, &["PERMISSION"]).wait().assert(2, &["without LEASEHOLD_PERMISSIONS"]);
+    }
+    agent(&["--permissions", "no-members.toml"], &[]).wait().assert(2, &["`members` is empty"]);
+
+    // A flag and the file give these settings, so nothing is missing.
+    let mut started = agent(&["--data-dir", "data", "--config", "agent.toml"], &["DATADIR", "CLUSTERNAME"]);
+    assert_eq!(ready(&mut started, "storage"), "disk");
+}
+
 /// Each of these ends before mDNS begins. `.ci/lan` tests the rest.
 #[test]
 fn lan_needs_tls_and_no_other_cluster() {

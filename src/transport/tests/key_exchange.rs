@@ -83,15 +83,16 @@ async fn a_peer_with_all_groups_negotiates_x25519_in_both_directions() {
 
 #[cfg(feature = "http")]
 #[tokio::test]
-async fn the_http_listener_serves_a_client_of_any_one_group() {
+async fn the_http_listener_accepts_the_first_hello() {
+    use NamedGroup::{X25519, secp256r1, secp384r1};
     let authority = Authority::new();
     let ours = member_of(&authority).load().unwrap();
 
-    for group in [NamedGroup::X25519, NamedGroup::secp256r1, NamedGroup::secp384r1] {
+    for offered in [&[X25519, secp256r1, secp384r1][..], &[secp256r1, secp384r1], &[X25519], &[secp256r1]] {
         let mut provider = crypto_provider();
-        provider.kx_groups.retain(|it| it.name() == group);
+        provider.kx_groups.retain(|group| offered.contains(&group.name()));
         let negotiated = negotiate(foreign_client(&authority, provider), ours.http_config.clone()).await;
-        assert_eq!(negotiated, (group, HandshakeKind::Full));
+        assert_eq!(negotiated, (offered[0], HandshakeKind::Full), "{offered:?}");
     }
 }
 

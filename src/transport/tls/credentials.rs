@@ -29,7 +29,7 @@ use crate::{
     types::{AgentName, Role},
 };
 
-/// The cryptography of TLS with browsers and the servers of other systems, which may demand any key exchange.
+/// The cryptography of TLS with the servers of other systems, which may demand any key exchange.
 #[allow(
     deprecated,
     reason = "rustls 0.23.48 deprecates ring, which lacks post-quantum algorithms; the alternative needs CMake"
@@ -50,6 +50,15 @@ pub(crate) fn crypto_provider() -> CryptoProvider {
 fn cluster_crypto_provider() -> CryptoProvider {
     let mut provider = crypto_provider();
     provider.kx_groups.retain(|group| group.name() == NamedGroup::X25519);
+    provider
+}
+
+/// The cryptography of the HTTP listener. Java offers P-384, and sends no key for it, so the server must not know it.
+/// Every client of TLS 1.3 must support P-256.
+#[cfg(feature = "http")]
+fn http_crypto_provider() -> CryptoProvider {
+    let mut provider = crypto_provider();
+    provider.kx_groups.retain(|group| group.name() != NamedGroup::secp384r1);
     provider
 }
 
@@ -398,7 +407,7 @@ fn server_config(
     let (provider, protocol) = match listener {
         Listener::Cluster => (cluster_crypto_provider(), ALPN),
         #[cfg(feature = "http")]
-        Listener::Http => (crypto_provider(), HTTP_ALPN),
+        Listener::Http => (http_crypto_provider(), HTTP_ALPN),
     };
     let provider: Arc<CryptoProvider> = Arc::new(provider);
     let verifier =

@@ -32,7 +32,7 @@ class Recorder:
 
     def post(self, path: str, **body: object) -> None:
         status, answer = self.http.request(f"/v1/{path}", body)
-        assert 200 <= status < 300, answer
+        assert 200 <= status < 300 or answer["state"] == "waiting", answer
 
     def acquire(self, name: str, agent: str, **options: object) -> str:
         lease_id = self.lease_ids[f"{name} {agent}"] = f"a5c3e1f7b9d24680{len(self.lease_ids) + 1:016x}"

@@ -392,10 +392,7 @@ impl RenewedLease {
                 "waited_ms": shorten(renewed_at.since(arrived)),
             }))
             .into_response(),
-            Self::Waiting { position } => {
-                (StatusCode::ACCEPTED, Json(json!({ "state": "waiting", "position": position })))
-                    .into_response()
-            }
+            Self::Waiting { position } => Problem::waiting(position).into_response(),
         }
     }
 }

@@ -63,6 +63,7 @@
 //! | <a id="ended"></a>`ended` | 410 | none | stop using the lease; acquire another one with a new lease id |
 //! | <a id="too-large"></a>`too-large` | 413 | none | send less |
 //! | <a id="refused"></a>`refused` | 422 | none | follow the `detail`; the same request will be refused again |
+//! | <a id="waiting"></a>`waiting` | 423 | unknown | don't work yet; send the same request again within the ttl, to keep the `position` in the queue |
 //! | <a id="too-many"></a>`too-many` | 429 | none | close a watch, or ask another agent |
 //! | <a id="unavailable"></a>`unavailable` | 503 | none | no leader answers, or the agent is overloaded; try again after the seconds in `Retry-After` |
 //! | <a id="unknown"></a>`unknown` | 503 | unknown | send the same request again, with the same lease id |

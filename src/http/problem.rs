@@ -23,8 +23,8 @@ pub(super) struct Problem {
     kind: ProblemKind,
     /// The caller reads it as it is.
     detail: String,
-    /// The present holder, if the name is held.
-    holder: Option<Value>,
+    /// The further members of the answer, which only some kinds have.
+    extensions: Vec<(&'static str, Value)>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,6 +39,7 @@ enum ProblemKind {
     Ended,
     TooLarge,
     Refused,
+    Waiting,
     TooMany,
     Unavailable,
     Unknown,
@@ -60,6 +61,7 @@ impl ProblemKind {
             Self::Ended => ("ended", StatusCode::GONE, "The lease has ended"),
             Self::TooLarge => ("too-large", StatusCode::PAYLOAD_TOO_LARGE, "The request is too large"),
             Self::Refused => ("refused", StatusCode::UNPROCESSABLE_ENTITY, "The cluster refused the request"),
+            Self::Waiting => ("waiting", StatusCode::LOCKED, "The request waits in the queue"),
             Self::TooMany => ("too-many", StatusCode::TOO_MANY_REQUESTS, "Too many requests"),
             Self::Unavailable => {
                 ("unavailable", StatusCode::SERVICE_UNAVAILABLE, "The cluster doesn't answer")
@@ -71,11 +73,16 @@ impl ProblemKind {
             ),
         }
     }
+
+    /// A waiter may get the lease at any moment. So its caller, too, must send the request again with the same id.
+    fn effect(self) -> &'static str {
+        if matches!(self, Self::Unknown | Self::Waiting) { "unknown" } else { "none" }
+    }
 }
 
 impl Problem {
     fn new(kind: ProblemKind, detail: impl ToString) -> Self {
-        Self { kind, detail: detail.to_string(), holder: None }
+        Self { kind, detail: detail.to_string(), extensions: Vec::new() }
     }
 
     pub(super) fn invalid(detail: impl ToString) -> Self {
@@ -105,7 +112,19 @@ impl Problem {
 
     /// `holder` is the holder of the name, if it has one.
     pub(super) fn held(detail: String, holder: Option<Value>) -> Self {
-        Self { holder, ..Self::new(ProblemKind::Held, detail) }
+        let extensions = Vec::from_iter(holder.map(|holder| ("holder", holder)));
+        Self { extensions, ..Self::new(ProblemKind::Held, detail) }
+    }
+
+    /// The lease id has this position in the queue. That is no success, or `curl -f … && work` would work without the
+    /// lease.
+    pub(super) fn waiting(position: u64) -> Self {
+        let detail = format!(
+            "the lease is not granted yet, and the request has position {position} in the queue; to keep that \
+             place, send the same request again within the ttl; to leave the queue, release the lease id"
+        );
+        let extensions = vec![("state", "waiting".into()), ("position", position.into())];
+        Self { extensions, ..Self::new(ProblemKind::Waiting, detail) }
     }
 
     pub(super) fn already_ran(detail: String) -> Self {
@@ -181,10 +200,10 @@ impl IntoResponse for Problem {
             "title": title,
             "status": status.as_u16(),
             "detail": self.detail,
-            "effect": if self.kind == ProblemKind::Unknown { "unknown" } else { "none" },
+            "effect": self.kind.effect(),
         });
-        if let Some(holder) = self.holder {
-            body["holder"] = holder;
+        for (key, value) in self.extensions {
+            body[key] = value;
         }
         let content_type = (header::CONTENT_TYPE, "application/problem+json");
         let mut response = (status, [content_type], format!("{body}\n")).into_response();
@@ -218,12 +237,13 @@ mod tests {
             Kind::Ended,
             Kind::TooLarge,
             Kind::Refused,
+            Kind::Waiting,
             Kind::TooMany,
             Kind::Unavailable,
             Kind::Unknown,
         ] {
             let (name, status, _) = kind.describe();
-            let effect = if kind == Kind::Unknown { "unknown" } else { "none" };
+            let effect = kind.effect();
             let row = format!("| <a id=\"{name}\"></a>`{name}` | {} | {effect} |", status.as_u16());
             assert!(documentation.contains(&row), "{row}");
             let name = format!("`{name}` ({}", status.as_u16());

@@ -38,7 +38,7 @@ class HttpAgent:
         return lease_id
 
     def queue(self, agent: str, **options: object) -> str:
-        return self.acquire(agent, 202, wait_ms=1, **options)
+        return self.acquire(agent, 423, wait_ms=1, **options)
 
     def release(self, lease_id: str, exit_code: int = 0) -> None:
         self.post("/v1/release", 204, lease_id=lease_id, exit_code=exit_code)

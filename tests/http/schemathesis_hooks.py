@@ -21,6 +21,7 @@ DESCRIBED_IN_WORDS = {
     # The state of the cluster decides these.
     410: [r""],
     422: [r"log index", r"lease id"],
+    423: [r"in the queue"],
 }
 
 

@@ -106,7 +106,7 @@ class Cluster:
             # A grant that has arrived after its ttl needs a new id.
             if status == 410:
                 request["lease_id"] = secrets.token_hex(16)
-            assert status in (0, 202, 410, 429, 503), answer
+            assert status in (0, 410, 423, 429, 503), answer
             time.sleep(0.05)
 
     def status(self, index: int) -> dict[str, Any]:

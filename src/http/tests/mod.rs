@@ -92,6 +92,31 @@ async fn openapi_document_has_exactly_the_fields_of_the_answers() {
     agent.shutdown().await;
 }
 
+/// Generators make a number of 32 bits of a plain integer, and Go that doesn't compile of the other two forms.
+#[test]
+fn openapi_document_suits_generators_of_clients() {
+    let mut nodes = vec![document()];
+    while let Some(node) = nodes.pop() {
+        let has = |key: &str, item: Value| node[key].as_array().is_some_and(|items| items.contains(&item));
+        if node["type"] == "integer" || has("type", "integer".into()) {
+            assert_eq!(node["format"], "int64", "{node}");
+        }
+        assert!(node.get("default").is_none() || !has("enum", Value::Null), "{node}");
+        for property in node["properties"].as_object().into_iter().flat_map(|all| all.values()) {
+            assert_ne!(property["type"], "null", "{node}");
+        }
+
+        // Generators ignore the conditions in `allOf`.
+        match node {
+            Value::Array(items) => nodes.extend(items),
+            Value::Object(members) => {
+                nodes.extend(members.into_iter().filter(|(key, _)| key != "allOf").map(|(_, value)| value));
+            }
+            _ => {}
+        }
+    }
+}
+
 #[tokio::test]
 async fn application_can_mount_the_router_under_a_path() {
     let agent = start_agent().await;

@@ -206,8 +206,12 @@ async fn waiter_over_http_keeps_its_place_when_its_connection_is_lost() {
     drop(stream);
     let mut later = acquire_body(LEASE_IDS[1]);
     later["wait_ms"] = 1.into();
-    let (status, waiting) = http.post(2, "/v1/acquire", &later).await;
-    assert_eq!((status, waiting), (202, json!({ "state": "waiting", "position": 2 })));
+    for (path, request) in [("/v1/acquire", later), ("/v1/renew", json!({ "lease_id": LEASE_IDS[1] }))] {
+        let (status, waiting) = http.post(2, path, &request).await;
+        let fields = ["state", "position", "effect"].map(|field| &waiting[field]);
+        assert_eq!((status, json!(fields)), (423, json!(["waiting", 2, "unknown"])), "{path}");
+        assert!(waiting["type"].as_str().unwrap().ends_with("#waiting"), "{waiting}");
+    }
     let (_, (status, lease)) = tokio::join!(first.release(), http.post(2, "/v1/acquire", &body));
     assert_eq!((status, &lease["state"]), (200, &json!("held")), "{lease}");
     drop(http);

@@ -116,9 +116,9 @@ async fn waiting_set_keeps_its_place_and_is_passed_only_by_the_program_that_it_w
     http.acquire(0, &first, 200).await;
     let mut set = request("bob", json!({ "names": ["a", "b", "c"], "wait_ms": 1 }));
     for n in [1, 2] {
-        assert_eq!(http.acquire(n, &set, 202).await["position"], 1);
+        assert_eq!(http.acquire(n, &set, 423).await["position"], 1);
     }
-    assert_eq!(http.post(0, "/v1/renew", &id_of(&set)).await.0, 202);
+    assert_eq!(http.post(0, "/v1/renew", &id_of(&set)).await.0, 423);
 
     // Another caller of the holder's agent is another program.
     let problem = http.acquire(0, &request("carol", json!({ "name": "b" })), 409).await;
@@ -134,7 +134,7 @@ async fn waiting_set_keeps_its_place_and_is_passed_only_by_the_program_that_it_w
     http.acquire(2, &child, 200).await;
 
     let later = request("dan", json!({ "name": "c", "wait_ms": 1 }));
-    assert_eq!(http.acquire(0, &later, 202).await["position"], 2);
+    assert_eq!(http.acquire(0, &later, 423).await["position"], 2);
     set["wait_ms"] = 30_000.into();
     let (lease, ()) = tokio::join!(http.acquire(0, &set, 200), async {
         for held in [&child, &second, &first] {
@@ -154,8 +154,8 @@ async fn any_of_over_http_gets_one_name_and_keeps_it_in_every_answer() {
     assert_eq!(http.acquire(0, &ada, 200).await["name"], "gpu/1", "the order of the list counts");
     assert_eq!(http.acquire(1, &bob, 200).await["name"], "gpu/0");
     http.acquire(2, &any("eve", 0), 409).await;
-    http.acquire(2, &carol, 202).await;
-    http.acquire(0, &dan, 202).await;
+    http.acquire(2, &carol, 423).await;
+    http.acquire(0, &dan, 423).await;
     http.release(1, &dan).await;
     let waiters = http.query(0, "/v1/waiters").await;
     assert_eq!(column(&waiters["waiters"], "agent"), ["carol", "carol"]);
@@ -261,8 +261,8 @@ async fn queries_show_sets_and_their_waiters() {
     let held = request("ada", json!({ "names": ["a"], "subtrees": ["src"] }));
     let token = http.acquire(0, &held, 200).await["token"].clone();
     let waiting = request("bob", json!({ "names": ["a", "free"], "wait_ms": 1, "metadata": "why" }));
-    http.acquire(0, &waiting, 202).await;
-    http.acquire(0, &request("carol", json!({ "name": "a", "wait_ms": 1 })), 202).await;
+    http.acquire(0, &waiting, 423).await;
+    http.acquire(0, &request("carol", json!({ "name": "a", "wait_ms": 1 })), 423).await;
     let subtree = json!({ "size": 2, "subtree": "src", "any": false });
 
     let holder = http.query(0, "/v1/holder?name=src/main.rs").await;
@@ -318,7 +318,7 @@ async fn long_metadata_of_waiters_limits_an_answer_but_hides_no_waiter() {
     http.acquire(0, &request("ada", json!({ "name": "a" })), 200).await;
     let waiter = json!({ "name": "a", "wait_ms": 1, "metadata": "m".repeat(METADATA_BYTES_MAX) });
     for _ in 0..WAITERS {
-        http.acquire(0, &request("bob", waiter.clone()), 202).await;
+        http.acquire(0, &request("bob", waiter.clone()), 423).await;
     }
     let metadata = column(&http.query(0, "/v1/holder?name=a").await["queue"], "metadata");
     assert_eq!((&metadata[0], &metadata[WAITERS - 1]), (&waiter["metadata"], &Value::Null));

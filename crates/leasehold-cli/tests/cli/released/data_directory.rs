@@ -100,7 +100,7 @@ fn check_holders_and_waiters(release: &str) {
         agent.post("/v1/renew", &lease("held anna"), 200);
         agent.post("/v1/release", &lease("held anna"), 204);
         assert!(token(&agent.post("/v1/renew", &lease("held bert"), 200)) > last_token);
-        agent.post("/v1/renew", &lease("held cleo"), 202);
+        agent.post("/v1/renew", &lease("held cleo"), 423);
         agent.post("/v1/renew", &lease("revoked anna"), 410);
         let delayed =
             json!({ "name": format!("{prefix}/delayed"), "agent": "bert", "lease_id": new_lease_id() });
@@ -118,7 +118,7 @@ fn waiters_get_the_names_of_recorded_sets() {
             [("set-a anna", &["tree/file bert", "set-b cleo"][..]), ("any bert", &["any cleo"])]
         {
             let held = agent.post("/v1/renew", &lease(holder), 200);
-            waiters.iter().for_each(|waiter| drop(agent.post("/v1/renew", &lease(waiter), 202)));
+            waiters.iter().for_each(|waiter| drop(agent.post("/v1/renew", &lease(waiter), 423)));
             agent.post("/v1/release", &lease(holder), 204);
             for waiter in waiters {
                 assert!(token(&agent.post("/v1/renew", &lease(waiter), 200)) > token(&held));

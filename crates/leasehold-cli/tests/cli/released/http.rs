@@ -107,7 +107,7 @@ fn leases_are_acquired_renewed_and_released() {
     assert_problem(&refusal, "held");
     assert_keys(&refusal["holder"], LEASE);
     (bert["lease_id"], bert["wait_ms"]) = (new_lease_id().into(), 1.into());
-    assert_keys(&agent.post("/v1/acquire", &bert, 202), "state=waiting position#");
+    assert_keys(&agent.post("/v1/acquire", &bert, 423), "state=waiting position#");
     let name = agent.get("/v1/holder?name=orders");
     assert_keys(&name, &format!("{NAME} {LEASE} metadata"));
     assert_keys(&name["queue"][0], WAITER);
@@ -140,7 +140,7 @@ fn sets_are_acquired_and_waiters_are_listed() {
     assert_eq!(agent.get(&format!("/v1/is-current?name=src/a&token={token}"))["current"], true);
 
     for name in ["src/1", "src/2"] {
-        acquire(json!({ "name": name }), 202);
+        acquire(json!({ "name": name }), 423);
     }
     let page = agent.get("/v1/waiters?prefix=src/&limit=1");
     assert_keys(&page["waiters"][0], &format!("{WAITER} name=src/1"));

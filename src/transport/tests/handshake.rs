@@ -31,7 +31,7 @@ fn messages_have_the_documented_bytes() {
     assert_eq!(
         hex(&encode_hello(&identity(), ConnectionClass::Bulk)),
         golden(&format!(
-            "6c65617365686c64 01 0100 0500 2f000000 {fields} 0300 0100 00 0400 0100 61 0500 0100 02"
+            "6c65617365686c64 01 0100 {FORMAT_VERSION:02x}00 2f000000 {fields} 0300 0100 00 0400 0100 61 0500 0100 02"
         ))
     );
     assert_eq!(
@@ -39,7 +39,10 @@ fn messages_have_the_documented_bytes() {
         golden(&format!("6c65617365686c64 02 0100 0100 25000000 {fields} 0400 0100 61"))
     );
     let rejection = HandshakeRejection { code: RejectionCode::Cluster, text: "no".to_owned() };
-    assert_eq!(hex(&rejection.encode()), golden("6c65617365686c64 03 0100 0500 04000000 0200 6e6f"));
+    assert_eq!(
+        hex(&rejection.encode()),
+        golden(&format!("6c65617365686c64 03 0100 {FORMAT_VERSION:02x}00 04000000 0200 6e6f"))
+    );
 }
 
 #[test]
@@ -63,11 +66,12 @@ fn hello_and_welcome_identify_both_sides() {
 
 #[test]
 fn hello_is_rejected_when_no_version_is_common() {
-    let bytes = encode_message(HELLO, &(7..=9), &[0xff; 5]);
+    let bytes = encode_message(HELLO, &(70..=90), &[0xff; 5]);
     let (header, body) = split(&bytes);
     let rejection = check_hello(&identity(), &header, body, "").unwrap_err();
     assert_eq!(rejection.code, RejectionCode::Version);
-    assert!(rejection.text.contains("1 to 5") && rejection.text.contains("7 to 9"), "{rejection}");
+    let own = format!("1 to {FORMAT_VERSION}");
+    assert!(rejection.text.contains(&own) && rejection.text.contains("70 to 90"), "{rejection}");
     let bytes = HandshakeRejection { code: RejectionCode::Other(77), text: "too\nold".to_owned() }.encode();
     let (header, body) = split(&bytes);
     let error = check_reply(&identity(), &header, body).unwrap_err();
@@ -202,7 +206,8 @@ fn member_without_a_node_id_is_rejected() {
 
 #[test]
 fn welcome_is_refused_when_its_version_was_not_offered() {
-    for versions in [0..=0, 2..=2, 6..=6, 1..=4] {
+    let next = u16::from(FORMAT_VERSION) + 1;
+    for versions in [0..=0, 2..=2, next..=next, 1..=4] {
         let bytes = encode_message(WELCOME, &versions, &[4, 0, 1, 0, b'a']);
         let (header, body) = split(&bytes);
         assert!(matches!(check_reply(&identity(), &header, body), Err(NotSentReason::Handshake { .. })));

@@ -1,13 +1,16 @@
-//! What releases 0.1.0 to 0.1.7 accept, print and store. Every later release must pass these tests, so none of their
-//! lists may lose or change an entry.
+//! What the last release accepts and prints, and what every release has stored. An entry of a list may go only if the
+//! manual of the last release doesn't show it, or the changelog has its upgrade step. Recorded data never goes.
 
 pub(crate) mod data_directory;
 mod exit_codes;
 mod flags;
 mod http;
 mod json;
+mod local_cluster;
 #[cfg(feature = "mcp")]
 mod mcp;
+mod recording;
+mod stopped_cluster;
 
 use serde_json::Value;
 

@@ -1,7 +1,7 @@
-"""Appends the new public items of a release to `tests/released/interface.rs.in`, one use of an item a line.
+"""Writes the documented items of a release to `tests/released/interface.rs.in`, one use of an item a line.
 
-The file compiles as long as the library keeps the interface of every release. `.ci/released` checks that. To record a
-release, run the first command in its source, and the second in today's:
+The file compiles as long as the library keeps that interface. `.ci/released` checks that. To record a release, run the
+first command in its source, and the second in today's:
 
     RUSTC_BOOTSTRAP=1 cargo rustdoc --lib --features chaos,conformance,http,lan,metrics,object_store-0_14,tls \\
         -- -Z unstable-options --output-format json
@@ -306,12 +306,14 @@ def main() -> None:
     if crate["crate_version"] != version:
         sys.exit(f"the JSON describes {crate['crate_version']}; run rustdoc in the source of {version}")
 
-    recorded = set(RECORDED.read_text().splitlines())
     interface = Interface(crate)
     uses = [use for path, item in interface.items for use in interface.uses(path, item)]
-    lines = [f"// New in {version}.", *(f"const _: () = {{ {use} }};" for use in uses)]
-    with RECORDED.open("a") as file:
-        file.writelines(f"{line}\n" for line in dict.fromkeys(lines) if line not in recorded)
+    lines = [
+        f"// Uses each item that the rustdoc of {version} shows. Only `.ci/record_interface.py` changes this file.",
+        "fn send(future: impl Send) {}",
+        *(f"const _: () = {{ {use} }};" for use in dict.fromkeys(uses)),
+    ]
+    RECORDED.write_text("".join(f"{line}\n" for line in lines))
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
 """Writes the public names and signatures of the installed Python package, for `bindings/python/tests/test_released.py`.
 
-To record a release, install its wheel, and run:
+To record a release, install its wheel, delete the recording of the release before, and run:
 
     python .ci/record_python.py > tests/released/VERSION/python.json
 """

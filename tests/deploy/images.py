@@ -75,7 +75,7 @@ def root_with_programs(root, build):
 
 def main(folder):
     released = root_with_programs(folder / "released", os.environ["LEASEHOLD_RELEASED_BUILD"])
-    import_images(released, {"leasehold:0.1.6": ["leasehold"], "app:0.1.6": ["replica"]})
+    import_images(released, {"leasehold:released": ["leasehold"], "app:released": ["replica"]})
 
     present = root_with_programs(folder / "present", os.environ["LEASEHOLD_BUILD"])
     add_python(present)

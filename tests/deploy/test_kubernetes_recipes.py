@@ -33,14 +33,14 @@ def own_status(namespace, *options):
 
 
 @pytest.mark.parametrize("variant", ["memory", "volumes"])
-def test_stateful_set_of_0_1_6_is_upgraded_named_and_drained(stateful_set, variant, tmp_path):
+def test_stateful_set_of_the_last_release_is_upgraded_named_and_drained(stateful_set, variant, tmp_path):
     create_volumes(stateful_set, tmp_path)
     variable = "/spec/template/spec/containers/0/env/3"
     no_name = [
         {"op": "test", "path": f"{variable}/name", "value": "LEASEHOLD_CLUSTER_NAME"},
         {"op": "remove", "path": variable},
     ]
-    stateful_set.apply(variant, "leasehold:0.1.6", no_name, os.environ["RELEASE"])
+    stateful_set.apply(variant, "leasehold:released", no_name, os.environ["RELEASE"])
     token = stateful_set.settle("the first start")
 
     with stateful_set.keeping_leases():

@@ -67,12 +67,12 @@ def test_pods_are_ready_in_the_bootstrap_wait_and_a_rollout_waits_for_its_end(ap
     assert not first & app.ready_pods()
 
 
-def test_deployment_of_0_1_6_takes_the_new_manifests(app):
-    app.apply("embedded", "app:0.1.6", commit=os.environ["RELEASE"])
+def test_deployment_of_the_last_release_takes_the_new_manifests(app):
+    app.apply("embedded", "app:released", commit=os.environ["RELEASE"])
     token = app.settle("the first start")
     service = app.request("services/app-agents")
     with app.keeping_leases():
-        app.apply("embedded", "app:0.1.6")
+        app.apply("embedded", "app:released")
         app.settle("the new manifests with the old image")
         app.apply("embedded")
         assert app.settle("the upgrade") > token

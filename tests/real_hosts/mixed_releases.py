@@ -145,13 +145,12 @@ class MixedCluster:
             assert cluster.http[asked].request(f"/v1/holder?name=held/{number}")[1]["token"] == str(token)
 
 
-def check_loss_of_the_leader(cluster: Cluster, old: Path, new: Path, can_hang: bool) -> None:
+def check_loss_of_the_leader(cluster: Cluster, old: Path, new: Path) -> None:
     mixed = MixedCluster(cluster, old, new)
-    if can_hang:
-        for leading in [old, new]:
-            mixed.arrange(leading, 1)
-            mixed.hang_disk()
-        print("the disk of a follower hangs: ok", flush=True)
+    for leading in [old, new]:
+        mixed.arrange(leading, 1)
+        mixed.hang_disk()
+    print("the disk of a follower hangs: ok", flush=True)
     for leading, other_members, fault in itertools.product([old, new], [1, 2], FAULTS):
         mixed.arrange(leading, other_members)
         if fault == "stopped":

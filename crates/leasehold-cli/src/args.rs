@@ -358,9 +358,12 @@ pub(crate) struct GuardArgs {
     /// Don't end the processes that the command leaves behind
     #[arg(long)]
     pub(crate) leave_running: bool,
-    /// Let the kernel kill the command before the deadline
+    /// Milliseconds to wait for the processes that a successful command leaves behind
+    #[arg(long, default_value_t = 0)]
+    pub(crate) linger_ms: u64,
+    /// Don't start the command without a watchdog
     #[arg(long)]
-    pub(crate) watchdog: bool,
+    pub(crate) needs_watchdog: bool,
     /// Take the terminal from the first of its owners before the command starts
     #[arg(long)]
     pub(crate) take_terminal: bool,

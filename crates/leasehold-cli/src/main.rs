@@ -58,10 +58,6 @@ fn main() -> ExitCode {
         let isolated = commands::chaos::isolation::run(&args[1..]);
         return block_on(&mut Builder::new_current_thread(), isolated).unwrap_or_else(CliError::print);
     }
-    #[cfg(target_os = "linux")]
-    if args.get(1).is_some_and(|arg| arg == guard::EXEC_COMMAND) {
-        return commands::run::watchdog::exec(&args[2..]);
-    }
     let mut is_long_running = true;
     let result = if args.get(1).is_some_and(|arg| arg == guard::COMMAND) {
         let args = GuardArgs::parse_from(args.into_iter().skip(1));

@@ -48,9 +48,16 @@ impl Signals {
         listeners.map(Self).map_err(|error| CliError::new(format!("can't handle signals: {error}")))
     }
 
-    /// Whether this signal has ever arrived, also if it was discarded.
+    /// Whether this signal has arrived, also if it was discarded.
     pub(crate) fn has_received(&self, signal: Signal) -> bool {
         self.0.iter().any(|listener| listener.signal == signal && listener.has_arrived.load(Ordering::SeqCst))
+    }
+
+    /// Lets [`has_received`](Self::has_received) count only later signals.
+    pub(crate) fn forget_received(&self) {
+        for listener in &self.0 {
+            listener.has_arrived.store(false, Ordering::SeqCst);
+        }
     }
 
     /// Keeps [`next`](Self::next) from returning the signals that have arrived so far.

@@ -90,20 +90,26 @@ before the lease expires. The same happens if the lease is revoked, or if
 fit before the expiry. On systems other than Linux, descendants that leave the
 process group are not reached, processes that the command leaves behind get no
 grace period, and a command that becomes a daemon doesn't keep the lease.
-If all processes are paused together, as in a frozen container, the command can
-wake up and write after its successor. A fence stops that write, and so does
---watchdog: a timer of the kernel then kills the command before the lease ends.
-That kill doesn't reach the command's children, so a script must start the
-writer with exec. Nor does it reach a command that has changed its user or
-group, or a program with set-user-id or file capabilities. A command that
-cgroup v1 has frozen is killed only at the thaw, and can run for a moment.
+
+Watchdog: on Linux, a timer of the kernel kills the command before the lease
+ends even if `run` is paused with it, as in a frozen container. The kill reaches
+the command, the process group in which it starts, and a group that it leads. It
+misses groups that descendants make, such as daemons, and other users' processes
+unless `run` is root. A command that cgroup v1 has frozen is killed only at the
+thaw, and can run for a moment. Without a watchdog, a paused command can wake up
+and write after its successor, unless a fence stops it.
 
 Other users: `run` can't end processes of another user. So it refuses sudo, su,
 doas and pkexec as the command. Use `sudo leasehold run …` instead. If a script
 uses them, `run` keeps the lease until they have ended, but can't end them when
 the lease is lost.
 
-End of the command: processes that the command leaves behind also get SIGTERM,
+End of the command: after a success, `run` keeps the lease and waits for the
+processes that are left in the command's session, such as gzip in
+`dump > >(gzip >file)`. It names them after a second. If they outlast --linger,
+`run` ends them and exits with 1. SIGTERM, SIGINT, SIGQUIT and SIGHUP end the
+wait as they end a command, and after an earlier SIGTERM it lasts only for the
+grace period. All other processes that the command leaves behind get SIGTERM,
 then SIGKILL after the grace period. Then `run` releases the lease. On Linux, a
 command that becomes a daemon goes on, and `run` keeps the lease until the
 daemon ends. With --leave-running, `run` releases the lease as soon as the
@@ -251,12 +257,23 @@ pub(crate) struct RunArgs {
     /// It applies when the command must end [default: 3/16 of the ttl, at most 4.5s]
     #[arg(long, value_parser = parse_duration, value_name = "DURATION", help_heading = COMMAND)]
     pub(crate) grace: Option<Duration>,
-    /// Kill it in time even if `run` is frozen, too
+    /// Fail if it can't have a watchdog
     ///
-    /// For an embedded database, which checks no tokens. A timer of the kernel kills the command before the lease ends, but
-    /// not its children. Needs Linux
+    /// On Linux, the command has one whenever the system allows it
     #[arg(long, help_heading = COMMAND)]
     pub(crate) watchdog: bool,
+    /// Wait this long for the processes that it leaves
+    ///
+    /// After the command's success, `run` waits for them, then ends them and fails. With 0, it ends them at once, and succeeds
+    #[arg(
+        long,
+        value_parser = parse_duration,
+        default_value = "1m",
+        value_name = "DURATION",
+        conflicts_with = "leave_running",
+        help_heading = COMMAND
+    )]
+    pub(crate) linger: Duration,
     /// Don't end the processes that it leaves behind
     ///
     /// They go on without the lease, as with flock -o

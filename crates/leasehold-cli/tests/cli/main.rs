@@ -40,6 +40,7 @@ mod is_current;
 #[cfg(target_os = "linux")]
 mod large_permissions;
 mod leave_running;
+mod leftovers;
 mod load_balancer;
 #[cfg(target_os = "linux")]
 mod local;

@@ -11,7 +11,7 @@ use super::process_group::ProcessGroup;
 use crate::{error::signal_exit_code, signals::Signals};
 
 /// The signals that ask a process to end.
-const ENDING_SIGNALS: [Signal; 4] = [Signal::INT, Signal::QUIT, Signal::TERM, Signal::HUP];
+pub(super) const ENDING_SIGNALS: [Signal; 4] = [Signal::INT, Signal::QUIT, Signal::TERM, Signal::HUP];
 /// The signals of Ctrl-C and Ctrl-\.
 pub(super) const KEYBOARD_SIGNALS: [Signal; 2] = [Signal::INT, Signal::QUIT];
 

@@ -27,9 +27,9 @@
 //!
 //! # Limits
 //!
-//! The command outlives the lease if `run` and the guard are killed or stopped together, or if the machine is too
-//! loaded to run either. On systems other than Linux, processes that leave the group (`setsid`) are not reached. Only
-//! storage that checks tokens protects against that, or, for the command without its children, `--watchdog` (`watchdog.rs`).
+//! If `run` and the guard are stopped together, or the machine is too loaded to run either, only the watchdog ends the
+//! command in time (`watchdog.rs`). Systems other than Linux have none, and don't reach processes that leave the group
+//! (`setsid`). Only storage that checks tokens protects against that.
 //!
 //! # Rejected alternatives
 //!
@@ -37,17 +37,13 @@
 //!   `run` is stopped.
 //! - *The command as a child of `run`*: if `run` were killed, no process could find descendants that left the group.
 
+mod leftovers;
+
 use std::{
     collections::BTreeSet,
     convert::identity,
-    ffi::OsString,
     future::ready,
-    os::{
-        fd::{AsFd, OwnedFd},
-        unix::net::UnixStream as StdUnixStream,
-    },
-    path::Path,
-    process::{Command, Stdio},
+    os::{fd::AsFd, unix::net::UnixStream as StdUnixStream},
     time::Duration,
 };
 
@@ -58,13 +54,15 @@ use tokio::{
     net::{UnixStream, unix::OwnedReadHalf},
 };
 
+use self::leftovers::AfterSuccess;
 use super::{
-    exit::KEYBOARD_SIGNALS,
+    exit::{ENDING_SIGNALS, KEYBOARD_SIGNALS},
     guard_protocol::{FromGuard, Sender, ToGuard, receive_with_streams},
+    launch::launch,
     process_group::ProcessGroup,
     process_tree::{ProcessTree, become_subreaper},
     terminal::{self, Terminal},
-    watchdog::{self, KillTimer},
+    watchdog::Watchdog,
 };
 use crate::{
     args::GuardArgs,
@@ -75,9 +73,6 @@ use crate::{
 
 /// The hidden command that starts a guard.
 pub(crate) const COMMAND: &str = "__guard";
-/// The hidden command by which a guard with a watchdog starts the command.
-#[cfg(target_os = "linux")]
-pub(crate) const EXEC_COMMAND: &str = "__exec";
 
 /// The longest sleep between two readings of the clock. Timers don't count the time in which the machine is suspended,
 /// and NTP can make them slower; the clock is right.
@@ -87,10 +82,6 @@ pub(super) const CLOCK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const FINAL_READ_TIME: Duration = Duration::from_millis(5);
 /// How often to check whether the command's processes have ended.
 const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(10);
-/// A daemon leaves the session of the command at most this long after the command has exited.
-const DAEMON_START_TIME: Duration = Duration::from_millis(200);
-/// The same while a process is busy: on a loaded machine, it may not have come that far.
-const BUSY_DAEMON_START_TIME: Duration = Duration::from_secs(2);
 /// How long killed processes may take to disappear.
 const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Reap at most this many processes before reading the clock again.
@@ -161,26 +152,12 @@ pub(crate) async fn guard(args: GuardArgs) -> Result<(), CliError> {
         return Ok(());
     }
 
-    // Before the command, so that it never runs without the timer.
-    let mut watchdog = match Watchdog::arm(args.watchdog, deadline, margin) {
-        Ok(watchdog) => watchdog,
-        Err(error) => {
-            to_run.send(FromGuard::NoTimer(error.raw_os_error().unwrap_or(0)));
-            return Ok(());
-        }
-    };
-    let command = match start(&args, streams) {
-        Ok(command) => command,
-        Err(error) => {
-            to_run.send(FromGuard::NotStarted(error.raw_os_error().unwrap_or(0)));
-            return Ok(());
-        }
-    };
-    to_run.send(FromGuard::Started);
+    let Some((command, watchdog)) = launch(&args, streams, deadline, &mut to_run) else { return Ok(()) };
     // This also measures how long a scan takes.
     let can_scan = tree.is_alive().is_some();
     let mut guard = Guard {
-        command,
+        command: Some(command),
+        watchdog,
         messages,
         to_run,
         terminal_wanted,
@@ -189,45 +166,55 @@ pub(crate) async fn guard(args: GuardArgs) -> Result<(), CliError> {
         is_daemon: false,
         has_unreaped: false,
         exit_code: None,
+        is_stopping: false,
+        forwarded_end: None,
         deadline,
         deadline_near_since: None,
         grace,
         margin: margin + tree.scan_time().min(margin),
     };
     let reason = loop {
-        let reason = guard.wait(&mut watchdog).await;
-        if !matches!(reason, Reason::Exited) {
+        let reason = guard.wait().await;
+        if !matches!(reason, Reason::Exited) || guard.exit_code != Some(0) || args.leave_running {
             break reason;
         }
-        // If a signal has ended the command, the others may be in the middle of its work.
-        if args.leave_running && guard.exit_code.is_some() {
-            guard.to_run.send(FromGuard::AllEnded);
-            return Ok(());
-        }
-        let Some(daemon) = guard.find_daemon(&mut tree, &args.command, &mut watchdog).await else {
-            break reason;
+        let daemon = match guard.wait_for_leftovers(&mut tree, command, &args, &owners).await {
+            AfterSuccess::Daemon(daemon) => daemon,
+            AfterSuccess::End(reason) => break reason,
         };
         guard.to_run.send(FromGuard::BecameDaemon(daemon.as_raw_pid()));
-        guard.command = daemon;
+        guard.command = Some(daemon);
         guard.is_daemon = true;
         guard.exit_code = None;
         // It may have ended since.
         guard.has_unreaped = true;
     };
+
+    // If a signal has ended the command, the others may be in the middle of its work, and must not be left running.
+    if let (Reason::Exited, Some(code)) = (&reason, guard.exit_code) {
+        if args.leave_running {
+            guard.watchdog = None;
+        }
+        guard.to_run.send(FromGuard::Exited(code));
+        if args.leave_running {
+            guard.to_run.send(FromGuard::AllEnded);
+            return Ok(());
+        }
+    }
     if matches!(reason, Reason::Exited) && tree.is_alive() == Some(true) {
         guard.to_run.send(FromGuard::LeftBehind(i32::try_from(tree.count()).unwrap_or(i32::MAX)));
     }
 
     // If the system can't list the processes, don't wait for the grace period after an ordinary exit.
-    let skip_grace = matches!(reason, Reason::Exited) && !can_scan;
+    let skip_grace = matches!(reason, Reason::Exited | Reason::CutShort) && !can_scan;
     let grace = if skip_grace { Duration::ZERO } else { grace };
     let until = (SystemClock.now() + grace).min(guard.deadline - guard.margin);
-    terminate(&mut tree, until, || watchdog.postpone(guard.deadline)).await;
+    terminate(&mut tree, until, || guard.postpone_kill()).await;
     if matches!(reason, Reason::RunIsGone) {
         terminal::restore(group, &owners);
     }
     tree.kill(&owners);
-    drop(watchdog);
+    guard.watchdog = None;
     let all_gone = async {
         while tree.kill_one_by_one() {
             sleep(EXIT_CHECK_INTERVAL).await;
@@ -237,51 +224,6 @@ pub(crate) async fn guard(args: GuardArgs) -> Result<(), CliError> {
         guard.to_run.send(FromGuard::AllEnded);
     }
     Ok(())
-}
-
-/// The timer of `--watchdog`. Without that flag, it does nothing.
-struct Watchdog {
-    timer: Option<KillTimer>,
-    /// The kill comes this long before the deadline at the latest. A guard that runs has killed all processes before.
-    margin: Duration,
-}
-
-impl Watchdog {
-    fn arm(is_wanted: bool, deadline: Moment, guard_margin: Duration) -> std::io::Result<Self> {
-        let margin = guard_margin / 2;
-        if !is_wanted {
-            return Ok(Self { timer: None, margin });
-        }
-
-        let mut timer = KillTimer::new()?;
-        timer.set(deadline - margin)?;
-        Ok(Self { timer: Some(timer), margin })
-    }
-
-    fn postpone(&mut self, deadline: Moment) {
-        if let Some(timer) = &mut self.timer {
-            // After a failure, the earlier time stays.
-            let _ = timer.set(deadline - self.margin);
-        }
-    }
-}
-
-pub(super) fn command_with_streams(words: &[OsString], streams: [OwnedFd; 3]) -> std::io::Result<Command> {
-    let [program, args @ ..] = words else { return Err(std::io::ErrorKind::NotFound.into()) };
-    let [stdin, stdout, stderr] = streams.map(Stdio::from);
-    let mut command = Command::new(program);
-    command.args(args).stdin(stdin).stdout(stdout).stderr(stderr);
-    Ok(command)
-}
-
-fn start(args: &GuardArgs, streams: [OwnedFd; 3]) -> std::io::Result<Pid> {
-    let child = if args.watchdog {
-        watchdog::start(&args.command, streams)?
-    } else {
-        command_with_streams(&args.command, streams)?.spawn()?
-    };
-    let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
-    pid.ok_or_else(|| std::io::ErrorKind::InvalidData.into())
 }
 
 /// Asks all processes to end, and waits until they have, or until this moment.
@@ -299,6 +241,8 @@ async fn terminate(tree: &mut ProcessTree, until: Moment, mut postpone_kill: imp
 enum Reason {
     /// The command has exited. It may have left processes behind.
     Exited,
+    /// The command has succeeded, but the wait for its leftovers has not.
+    CutShort,
     RunIsGone,
     /// The deadline is near, or `run` has requested the end of the command.
     LeaseEnds,
@@ -315,7 +259,9 @@ enum Event {
 
 /// The guard while the command runs.
 struct Guard {
-    command: Pid,
+    /// `None` once it is reaped, because its id may then be reused.
+    command: Option<Pid>,
+    watchdog: Option<Watchdog>,
     messages: Lines<BufReader<OwnedReadHalf>>,
     to_run: Sender,
     terminal_wanted: Signals,
@@ -327,6 +273,10 @@ struct Guard {
     has_unreaped: bool,
     /// The code with which the command has exited by itself.
     exit_code: Option<i32>,
+    /// The command has exited after SIGTERM.
+    is_stopping: bool,
+    /// The last signal by which `run` has asked the job to end. The exit of the command clears it.
+    forwarded_end: Option<Signal>,
     deadline: Moment,
     /// When the deadline became near; see [`FINAL_READ_TIME`].
     deadline_near_since: Option<Moment>,
@@ -337,67 +287,65 @@ struct Guard {
 
 impl Guard {
     /// Resolves when the processes of the command have to end.
-    async fn wait(&mut self, watchdog: &mut Watchdog) -> Reason {
+    async fn wait(&mut self) -> Reason {
         loop {
-            watchdog.postpone(self.deadline);
-
-            // Checked first, so that many events can't delay it.
-            if self.is_deadline_near() {
-                self.to_run.send(FromGuard::DeadlineNear);
-                return Reason::LeaseEnds;
-            }
-            match self.next_event().await {
-                Event::Message(Some(ToGuard::Deadline(deadline))) => {
-                    if deadline > self.deadline {
-                        self.deadline = deadline;
-                        self.deadline_near_since = None;
-                    }
-                }
-                Event::Message(Some(ToGuard::EndCommand)) => return Reason::LeaseEnds,
-                // The signal to the group has reached the command.
-                Event::Message(Some(ToGuard::SignalDaemon(_))) if !self.is_daemon => {}
-                Event::Message(Some(ToGuard::SignalDaemon(signal) | ToGuard::SignalCommand(signal))) => {
-                    // The guard has not reaped the process, so its id can't have been reused.
-                    if let Some(signal) = Signal::from_named_raw(signal) {
-                        let _ = kill_process(self.command, signal);
-                    }
-                }
-                Event::Message(None) => return Reason::RunIsGone,
-                Event::ChildChanged => {
-                    if self.reap() {
-                        return Reason::Exited;
-                    }
-                }
-                Event::TerminalWanted => self.to_run.send_now_or_never(FromGuard::WantsTerminal),
-                Event::Signal(Signal::TSTP) => self.to_run.send_now_or_never(FromGuard::StopRequested),
-                Event::Signal(_) => {}
-                Event::Timer => drop(self.to_run.flush()),
+            if let Some(reason) = self.handle_next_event(CLOCK_CHECK_INTERVAL).await {
+                return reason;
             }
         }
     }
 
-    /// After the command has exited: the daemon that it has become, if it has.
-    async fn find_daemon(
-        &mut self,
-        tree: &mut ProcessTree,
-        command: &[OsString],
-        watchdog: &mut Watchdog,
-    ) -> Option<Pid> {
-        let program = command.first().and_then(|program| Path::new(program).file_name())?;
-        let exited = SystemClock.now();
-        while self.exit_code == Some(0) && !self.is_deadline_near() {
-            watchdog.postpone(self.deadline);
+    /// Waits for one event, at most for this time. Returns the reason if the processes of the command have to end.
+    async fn handle_next_event(&mut self, within: Duration) -> Option<Reason> {
+        self.postpone_kill();
 
-            // Before the search, so that it finds a process that has fallen asleep as a daemon.
-            let limit = if tree.is_busy() { BUSY_DAEMON_START_TIME } else { DAEMON_START_TIME };
-            let is_over = SystemClock.now().since(exited) >= limit;
-            let daemon = tree.find_daemon(program);
-            if daemon.is_some() || is_over || tree.is_alive() != Some(true) {
-                return daemon;
+        // Checked first, so that many events can't delay it.
+        if self.is_deadline_near() {
+            self.to_run.send(FromGuard::DeadlineNear);
+            return Some(Reason::LeaseEnds);
+        }
+        match self.next_event(within).await {
+            Event::Message(Some(ToGuard::Deadline(deadline))) => {
+                if deadline > self.deadline {
+                    self.deadline = deadline;
+                    self.deadline_near_since = None;
+                    self.to_run.send_now_or_never(FromGuard::HasDeadline(deadline));
+                }
             }
-            sleep(EXIT_CHECK_INTERVAL).await;
+            Event::Message(Some(ToGuard::EndCommand)) => return Some(Reason::LeaseEnds),
+            // The signal to the group has reached the command.
+            Event::Message(Some(ToGuard::SignalDaemon(_))) if !self.is_daemon => {}
+            Event::Message(Some(ToGuard::SignalDaemon(signal) | ToGuard::SignalCommand(signal))) => {
+                self.forward(Signal::from_named_raw(signal)?);
+            }
+            Event::Message(None) => return Some(Reason::RunIsGone),
+            Event::ChildChanged => {
+                if self.reap() {
+                    return Some(Reason::Exited);
+                }
+            }
+            Event::TerminalWanted => self.to_run.send_now_or_never(FromGuard::WantsTerminal),
+            Event::Signal(Signal::TSTP) => self.to_run.send_now_or_never(FromGuard::StopRequested),
+            Event::Signal(_) => {}
+            Event::Timer => drop(self.to_run.flush()),
         }
         None
+    }
+
+    fn forward(&mut self, signal: Signal) {
+        // To a service, SIGHUP means a reload.
+        if ENDING_SIGNALS.contains(&signal) && signal != Signal::HUP {
+            self.forwarded_end = Some(signal);
+        }
+        if let Some(command) = self.command {
+            let _ = kill_process(command, signal);
+        }
+    }
+
+    fn postpone_kill(&mut self) {
+        if let Some(watchdog) = &mut self.watchdog {
+            watchdog.postpone(self.deadline);
+        }
     }
 
     fn is_deadline_near(&mut self) -> bool {
@@ -409,7 +357,7 @@ impl Guard {
         now >= *self.deadline_near_since.get_or_insert(now) + FINAL_READ_TIME
     }
 
-    async fn next_event(&mut self) -> Event {
+    async fn next_event(&mut self, within: Duration) -> Event {
         let message = async {
             let line = self.messages.next_line().await;
             // An unknown message counts as a closed socket.
@@ -424,8 +372,10 @@ impl Guard {
                 }
             };
         }
+
+        // The watchdog's kill comes a tenth early. After half of the time, the guard is sure to postpone it.
         let left = (self.deadline - (self.grace + self.margin)).since(SystemClock.now());
-        let timer = sleep(left.clamp(FINAL_READ_TIME, CLOCK_CHECK_INTERVAL));
+        let timer = sleep((left / 2).clamp(FINAL_READ_TIME, within));
         race(message, identity)
             .or(self.child_changed.next(), |_| Event::ChildChanged)
             .or(self.terminal_wanted.next(), |_| Event::TerminalWanted)
@@ -441,29 +391,35 @@ impl Guard {
             let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG | WaitOptions::UNTRACED) else {
                 return false;
             };
-            if pid != self.command {
+            if Some(pid) != self.command {
                 continue;
             }
             if let Some(signal) = status.stopping_signal() {
                 self.to_run.send_now_or_never(FromGuard::Stopped(signal));
-            } else if let Some(signal) = status.terminating_signal() {
-                self.report_end(FromGuard::Killed(signal));
-                return true;
-            } else if let Some(code) = status.exit_status() {
-                self.exit_code = Some(code);
-                self.report_end(FromGuard::Exited(code));
-                return true;
+                continue;
             }
+
+            self.command = None;
+            self.exit_code = status.exit_status();
+            self.report_keyboard_signals();
+            if let Some(signal) = status.terminating_signal() {
+                self.to_run.send(FromGuard::Killed(signal));
+            }
+
+            // The command has had its say on the signals so far. Only later ones interrupt the wait for its leftovers.
+            let forwarded = self.forwarded_end.take();
+            self.is_stopping = forwarded == Some(Signal::TERM) || self.survived.has_received(Signal::TERM);
+            self.survived.forget_received();
+            return true;
         }
         self.has_unreaped = true;
         false
     }
 
-    fn report_end(&mut self, end: FromGuard) {
+    fn report_keyboard_signals(&mut self) {
         for signal in KEYBOARD_SIGNALS.into_iter().filter(|&signal| self.survived.has_received(signal)) {
             self.to_run.send(FromGuard::Received(signal.as_raw()));
         }
-        self.to_run.send(end);
     }
 }
 

@@ -24,12 +24,16 @@ use super::{
     guard_protocol::{FromGuard, Sender, ToGuard, send_with_streams},
     process_group::ProcessGroup,
     process_tree::{ProcessTree, become_subreaper, own_children},
+    reporter::Reporter,
 };
 use crate::{
     args::RunArgs,
-    error::{COMMAND_NOT_FOUND, CliError, LEASE_LOST, NOT_EXECUTABLE},
+    error::{COMMAND_NOT_FOUND, CliError, LEASE_LOST, NOT_EXECUTABLE, describe_error},
     runtime,
 };
+
+pub(super) const WATCHDOG_KILL: &str =
+    "the watchdog has killed the command, because its guard process was frozen";
 
 /// How long the guard may take to start the command, if the lease lasts as long.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
@@ -49,6 +53,8 @@ pub(super) struct GuardHandle {
     to_guard: Sender,
     /// The latest deadline that was sent to the guard.
     deadline: Moment,
+    /// The latest deadline that the guard has read.
+    known_deadline: Moment,
     margin: Duration,
     /// The guard has reported that no process of the command is left.
     all_ended: bool,
@@ -78,8 +84,9 @@ impl GuardHandle {
             .arg(guard::COMMAND)
             .args(["--grace-ms", &grace.as_millis().to_string()])
             .args(["--margin-ms", &margin.as_millis().to_string()])
+            .args(["--linger-ms", &u64::try_from(args.linger.as_millis()).unwrap_or(u64::MAX).to_string()])
             .args(args.leave_running.then_some("--leave-running"))
-            .args(args.watchdog.then_some("--watchdog"))
+            .args(args.watchdog.then_some("--needs-watchdog"))
             .args(takes_terminal.then_some("--take-terminal"))
             .args(["--terminal-owners", &terminal_owners.map(|id| id.to_string()).join(","), "--"])
             .args(&args.command)
@@ -106,6 +113,7 @@ impl GuardHandle {
             messages: BufReader::new(reader).lines(),
             to_guard: Sender::new(writer),
             deadline: Moment::ZERO,
+            known_deadline: Moment::ZERO,
             margin,
             all_ended: false,
         })
@@ -115,9 +123,15 @@ impl GuardHandle {
     ///
     /// # Errors
     /// The command has not started, or not in time. Call [`end_all`](Self::end_all) in any case.
-    pub(super) async fn start_command(&mut self, lease: &Lease, args: &RunArgs) -> Result<(), CliError> {
+    pub(super) async fn start_command(
+        &mut self,
+        lease: &Lease,
+        args: &RunArgs,
+        reporter: &Reporter,
+    ) -> Result<(), CliError> {
         let now = SystemClock.now();
         self.deadline = now + lease.remaining();
+        self.known_deadline = self.deadline;
         let streams = (io::stdin(), io::stdout(), io::stderr());
         let streams = [streams.0.as_fd(), streams.1.as_fd(), streams.2.as_fd()];
         send_with_streams(self.to_guard.socket(), ToGuard::Deadline(self.deadline), streams)
@@ -125,12 +139,31 @@ impl GuardHandle {
         // After this time, the command could run beyond the end of the lease unnoticed.
         let within = START_TIMEOUT.min(self.time_until_overdue());
         let answer = runtime::timeout(within, self.messages.next_line()).await;
+        let is_gone = matches!(answer, Some(Ok(None) | Err(_)));
         match answer.and_then(Result::ok).flatten().and_then(|line| line.parse().ok()) {
-            Some(FromGuard::Started) => Ok(()),
+            Some(FromGuard::Started) => {
+                tracing::info!(
+                    "a watchdog is armed: the kernel kills the command with SIGKILL if its lease is not renewed"
+                );
+                Ok(())
+            }
+            Some(FromGuard::Unwatched(errno)) => {
+                if cfg!(target_os = "linux") {
+                    reporter.note(&describe_error(watchdog_error(
+                        "the command runs unprotected from a freeze",
+                        errno,
+                    )));
+                }
+                Ok(())
+            }
             Some(FromGuard::NotStarted(errno)) => Err(start_error(args, errno)),
-            Some(FromGuard::NoTimer(errno)) => Err(timer_error(errno)),
+            Some(FromGuard::NoWatchdog(errno)) => Err(watchdog_error("the command was not started", errno)),
             Some(FromGuard::TooLate) => Err(too_late(lease)),
             _ if self.time_until_overdue().is_zero() => Err(too_late(lease)),
+            // The guard was frozen before it could answer.
+            _ if is_gone && self.has_stalled(lease) => {
+                Err(CliError::with_exit_code(LEASE_LOST, WATCHDOG_KILL))
+            }
             _ => Err(guard_error(&io::ErrorKind::TimedOut.into())),
         }
     }
@@ -141,6 +174,7 @@ impl GuardHandle {
             let line = self.messages.next_line().await.ok().flatten()?;
             match line.parse() {
                 Ok(FromGuard::AllEnded) => self.all_ended = true,
+                Ok(FromGuard::HasDeadline(deadline)) => self.known_deadline = deadline,
                 Ok(message) => return Some(message),
                 Err(()) => {}
             }
@@ -166,6 +200,12 @@ impl GuardHandle {
     /// The time until the guard must have ended the command. If it hasn't by then, it is stopped.
     pub(super) fn time_until_overdue(&self) -> Duration {
         (self.deadline - self.margin / 2).since(SystemClock.now())
+    }
+
+    /// Whether the guard has stopped reading deadlines for so long that its watchdog can have killed it. That takes
+    /// until a fifth of the ttl before the last one that it has read, and a guard that runs knows a much later one.
+    pub(super) fn has_stalled(&self, lease: &Lease) -> bool {
+        self.known_deadline.since(SystemClock.now()) < lease.ttl() / 4
     }
 
     /// Tells the guard to end the command now, with SIGTERM first.
@@ -246,7 +286,7 @@ fn lines(names: &[Name]) -> String {
 }
 
 /// Runs this program once more, even if an upgrade has replaced its file: waiting for a lease can take days.
-pub(super) fn this_program() -> Command {
+fn this_program() -> Command {
     // On Linux, this is the running program, even if its file was replaced or deleted. Other systems need the path.
     const RUNNING_PROGRAM: &str = "/proc/self/exe";
     if cfg!(target_os = "linux") && Path::new(RUNNING_PROGRAM).exists() {
@@ -261,10 +301,10 @@ fn guard_error(error: &io::Error) -> CliError {
     CliError::new(format!("the command was not started, because its guard process failed: {error}"))
 }
 
-fn timer_error(errno: i32) -> CliError {
-    CliError::new("the command was not started, because the system has refused the timer of its watchdog")
+fn watchdog_error(consequence: &str, errno: i32) -> CliError {
+    CliError::new(format!("{consequence}, because the system has refused its watchdog"))
         .because(io::Error::from_raw_os_error(errno))
-        .help("raise the limit for pending signals (`ulimit -i`), and allow the system calls timer_create and timer_settime")
+        .help("raise the limit for pending signals (`ulimit -i`), and allow the system calls timer_create, timer_settime and fcntl")
 }
 
 fn too_late(lease: &Lease) -> CliError {

@@ -26,7 +26,7 @@ const STREAMS: usize = 3;
 /// The first message is shorter than this.
 const FIRST_MESSAGE_BYTES_MAX: usize = 64;
 /// Messages wait for a stopped reader up to this size.
-const UNSENT_BYTES_MAX: usize = 1024;
+const UNSENT_BYTES_MAX: usize = 4096;
 
 /// From `run` to the guard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,23 +42,27 @@ pub(super) enum ToGuard {
 }
 
 /// From the guard to `run`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum FromGuard {
-    /// The command has started.
+    /// The command has started, under a watchdog.
     Started,
+    /// The command has started, but the system has refused its watchdog, with this error number.
+    Unwatched(i32),
     /// The system could not start the command, with this error number.
     NotStarted(i32),
-    /// The system has refused the timer of the watchdog, with this error number.
-    NoTimer(i32),
+    /// The guard has not started the command, because the system has refused its watchdog, with this error number.
+    NoWatchdog(i32),
     /// The guard has not started the command, because the deadline is too near.
     TooLate,
+    /// The guard has read this deadline.
+    HasDeadline(Moment),
     /// A process of the command wants to use the terminal.
     WantsTerminal,
     /// The command's group has received SIGTSTP.
     StopRequested,
     /// This signal has stopped the command.
     Stopped(i32),
-    /// The command has exited with this code.
+    /// The command has exited with this code. After a success, its leftovers have ended, too.
     Exited(i32),
     /// This signal has ended the command.
     Killed(i32),
@@ -68,6 +72,10 @@ pub(super) enum FromGuard {
     DeadlineNear,
     /// The command has exited, and goes on as a daemon with this process id.
     BecameDaemon(i32),
+    /// The command has succeeded, and the guard waits for these processes.
+    Lingering(String),
+    /// The guard has stopped waiting for these processes, and ends them.
+    CutShort(String),
     /// The command has exited, but this number of its processes hasn't. The guard ends them.
     LeftBehind(i32),
     /// No process of the command is left, except those that `--leave-running` permits.
@@ -106,7 +114,9 @@ impl fmt::Display for FromGuard {
         match self {
             Self::Started => f.write_str("started"),
             Self::NotStarted(errno) => write!(f, "not-started {errno}"),
-            Self::NoTimer(errno) => write!(f, "no-timer {errno}"),
+            Self::Unwatched(errno) => write!(f, "unwatched {errno}"),
+            Self::NoWatchdog(errno) => write!(f, "no-watchdog {errno}"),
+            Self::HasDeadline(deadline) => write!(f, "has-deadline {}", deadline.as_nanos()),
             Self::TooLate => f.write_str("too-late"),
             Self::WantsTerminal => f.write_str("wants-terminal"),
             Self::StopRequested => f.write_str("stop-requested"),
@@ -116,6 +126,8 @@ impl fmt::Display for FromGuard {
             Self::Received(signal) => write!(f, "received {signal}"),
             Self::DeadlineNear => f.write_str("deadline-near"),
             Self::BecameDaemon(pid) => write!(f, "became-daemon {pid}"),
+            Self::Lingering(processes) => write!(f, "lingering {processes}"),
+            Self::CutShort(processes) => write!(f, "cut-short {processes}"),
             Self::LeftBehind(count) => write!(f, "left-behind {count}"),
             Self::AllEnded => f.write_str("all-ended"),
         }
@@ -126,22 +138,26 @@ impl FromStr for FromGuard {
     type Err = ();
 
     fn from_str(line: &str) -> Result<Self, ()> {
-        let (kind, number) = line.split_once(' ').unwrap_or((line, "0"));
-        let number = number.parse().map_err(drop)?;
+        let (kind, value) = line.split_once(' ').unwrap_or((line, ""));
+        let number = || value.parse().map_err(drop);
         Ok(match kind {
             "started" => Self::Started,
-            "not-started" => Self::NotStarted(number),
-            "no-timer" => Self::NoTimer(number),
+            "not-started" => Self::NotStarted(number()?),
+            "unwatched" => Self::Unwatched(number()?),
+            "no-watchdog" => Self::NoWatchdog(number()?),
+            "has-deadline" => Self::HasDeadline(Moment::from_nanos(value.parse().map_err(drop)?)),
             "too-late" => Self::TooLate,
             "wants-terminal" => Self::WantsTerminal,
             "stop-requested" => Self::StopRequested,
-            "stopped" => Self::Stopped(number),
-            "exited" => Self::Exited(number),
-            "killed" => Self::Killed(number),
-            "received" => Self::Received(number),
+            "stopped" => Self::Stopped(number()?),
+            "exited" => Self::Exited(number()?),
+            "killed" => Self::Killed(number()?),
+            "received" => Self::Received(number()?),
             "deadline-near" => Self::DeadlineNear,
-            "became-daemon" => Self::BecameDaemon(number),
-            "left-behind" => Self::LeftBehind(number),
+            "became-daemon" => Self::BecameDaemon(number()?),
+            "lingering" => Self::Lingering(value.to_owned()),
+            "cut-short" => Self::CutShort(value.to_owned()),
+            "left-behind" => Self::LeftBehind(number()?),
             "all-ended" => Self::AllEnded,
             _ => return Err(()),
         })
@@ -252,7 +268,11 @@ mod tests {
         for message in [
             FromGuard::Started,
             FromGuard::NotStarted(2),
-            FromGuard::NoTimer(11),
+            FromGuard::Unwatched(11),
+            FromGuard::NoWatchdog(11),
+            FromGuard::HasDeadline(Moment::from_nanos(u64::MAX)),
+            FromGuard::Lingering(r#""a b" (7)"#.to_owned()),
+            FromGuard::CutShort(r#""gzip" (7), "tee" (8)"#.to_owned()),
             FromGuard::TooLate,
             FromGuard::WantsTerminal,
             FromGuard::StopRequested,

@@ -11,8 +11,8 @@
 //! | the lease is revoked or transferred | the guard, on request | the same, at once |
 //! | the lease has expired already | `run` | SIGKILL |
 //! | the guard is killed, or stopped until the deadline is near | `run` | SIGKILL |
-//! | `run` and the guard are stopped together | with `--watchdog`, the kernel | SIGKILL, but not to the command's children |
-//! | the command exits and leaves processes behind | the guard | SIGTERM, then SIGKILL |
+//! | `run` and the guard are stopped together | on Linux, the kernel | SIGKILL to the command and its process groups |
+//! | the command exits and leaves processes behind | the guard | after a success a wait; SIGTERM, then SIGKILL |
 //!
 //! A command that becomes a daemon has not ended: the lease is kept, and the guard goes on with the daemon. With
 //! `--leave-running`, the processes that an exited command leaves behind don't count as a part of it.
@@ -37,8 +37,9 @@
 //! | `revocation.rs` | notices a revocation at once |
 //! | `exit.rs` | ends `run` with an exit code, or by a signal |
 //! | `reporter.rs` | reports on standard error |
-//! | `guard.rs` | the guard process |
-//! | `watchdog.rs` | `--watchdog`, for a guard that is frozen |
+//! | `guard.rs`, `launch.rs` | the guard process, and how it starts the command |
+//! | `guard/leftovers.rs` | waits for the processes that a successful command leaves behind |
+//! | `watchdog.rs` | kills the command if the guard is frozen |
 //! | `guard_handle.rs`, `guard_protocol.rs` | the guard as `run` sees it, and their messages |
 //! | `process_tree.rs`, `process_group.rs`, `terminal.rs` | the command's processes, and the terminal that they may need |
 
@@ -47,6 +48,7 @@ mod exit;
 pub(crate) mod guard;
 mod guard_handle;
 mod guard_protocol;
+mod launch;
 mod nesting;
 mod process_group;
 mod process_tree;
@@ -59,10 +61,10 @@ mod supervisor;
 mod terminal;
 mod time_limit;
 #[cfg(target_os = "linux")]
-pub(crate) mod watchdog;
+mod watchdog;
 #[cfg(not(target_os = "linux"))]
 #[path = "no_watchdog.rs"]
-pub(crate) mod watchdog;
+mod watchdog;
 
 use std::{
     ffi::{OsStr, OsString},

@@ -1,21 +1,17 @@
-//! `watchdog.rs` for systems other than Linux, on which `run` refuses `--watchdog`.
+//! `watchdog.rs` for systems other than Linux, which have no watchdog.
 
-use std::{ffi::OsString, io, os::fd::OwnedFd, process::Child};
+use std::{io, process::Command, time::Duration};
 
 use leasehold::Moment;
 
-pub(super) enum KillTimer {}
+pub(super) enum Watchdog {}
 
-impl KillTimer {
-    pub(super) fn new() -> io::Result<Self> {
+impl Watchdog {
+    pub(super) fn arm(_: &mut Command, _: Moment, _: Duration) -> io::Result<Self> {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    pub(super) fn set(&mut self, _: Moment) -> io::Result<()> {
+    pub(super) fn postpone(&mut self, _: Moment) {
         match *self {}
     }
-}
-
-pub(super) fn start(_: &[OsString], _: [OwnedFd; 3]) -> io::Result<Child> {
-    Err(io::ErrorKind::Unsupported.into())
 }

@@ -159,6 +159,11 @@ impl ProcFs {
         Process::parse(stat.get(..count)?)
     }
 
+    fn name(&self, pid: Pid) -> Option<Vec<u8>> {
+        let name = fs::read(self.0.join(format!("{}/comm", pid.as_raw_pid()))).ok()?;
+        Some(name.trim_ascii_end().to_vec())
+    }
+
     /// A process that is listed as a child, and whether it is dead. `None` if it is gone.
     fn identify(&self, pid: i32) -> Option<(ProcessId, bool)> {
         match self.read(pid) {
@@ -240,6 +245,11 @@ fn session(pid: Pid) -> Option<nix::unistd::Pid> {
     nix::unistd::getsid(Some(nix::unistd::Pid::from_raw(pid.as_raw_pid()))).ok()
 }
 
+/// Makes this process a member of the group. Returns whether that has worked.
+fn move_to(group: &ProcessGroup) -> bool {
+    setpgid(None, Some(group.id())).is_ok()
+}
+
 /// The current children of this process.
 pub(super) fn own_children() -> BTreeSet<ProcessId> {
     let Some(proc_fs) = ProcFs::mounted() else { return BTreeSet::new() };
@@ -301,12 +311,40 @@ impl ProcessTree {
         let name = name.get(..PROCESS_NAME_BYTES_MAX).unwrap_or(name);
         let proc_fs = ProcFs::mounted()?;
         let is_daemon = |pid: &Pid| {
-            let path = proc_fs.0.join(format!("{}/comm", pid.as_raw_pid()));
             proc_fs.read(pid.as_raw_pid()).is_some_and(|process| process.parent == getpid().as_raw_pid())
                 && session(*pid) != session(getpid())
-                && fs::read(path).is_ok_and(|comm| comm.trim_ascii_end() == name)
+                && proc_fs.name(*pid).is_some_and(|own| own == name)
         };
         self.alive.iter().filter_map(|id| Pid::from_raw(id.pid)).find(is_daemon)
+    }
+
+    /// Names the live processes in the session in which the command has started, or which it has made.
+    ///
+    /// A system that can't list processes still tells whether the group has other members, while this process is in one
+    /// of the other groups.
+    pub(super) fn describe_session(&mut self, command: Pid, other_groups: &[ProcessGroup]) -> Vec<String> {
+        let Some(proc_fs) = ProcFs::mounted() else {
+            let has_members = other_groups.iter().any(move_to) && self.group.exists();
+            move_to(&self.group);
+            return Vec::from_iter(
+                has_members.then(|| format!("processes of the group {}", self.group.raw_id())),
+            );
+        };
+
+        let sessions = [session(getpid()), Some(nix::unistd::Pid::from_raw(command.as_raw_pid()))];
+        let describe = |id: &ProcessId| {
+            let pid = Pid::from_raw(id.pid).filter(|&pid| sessions.contains(&session(pid)))?;
+            let name = proc_fs.name(pid).unwrap_or_else(|| b"?".to_vec());
+            Some(format!("{:?} ({})", String::from_utf8_lossy(&name), id.pid))
+        };
+        for _ in 0..SCANS_WITHOUT_NEW_PROCESS {
+            self.scan();
+            let found: Vec<String> = self.alive.iter().filter_map(describe).collect();
+            if !found.is_empty() {
+                return found;
+            }
+        }
+        Vec::new()
     }
 
     /// The number of known processes that are alive.
@@ -338,7 +376,6 @@ impl ProcessTree {
     /// Sends SIGKILL to all processes except this one. If this process is in their group, it first moves to one of the
     /// other groups; if that fails, the processes are killed one by one.
     pub(super) fn kill(&mut self, other_groups: &[ProcessGroup]) {
-        let move_to = |group: &ProcessGroup| setpgid(None, Some(group.id())).is_ok();
         if ProcessGroup::own() != Some(self.group) || other_groups.iter().any(move_to) {
             self.group.signal(Signal::KILL);
         }

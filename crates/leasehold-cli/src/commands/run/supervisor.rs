@@ -7,7 +7,7 @@ use rustix::process::{Signal, getpid, kill_process};
 
 use super::{
     guard::{self, grace_period},
-    guard_handle::GuardHandle,
+    guard_handle::{GuardHandle, WATCHDOG_KILL},
     guard_protocol::FromGuard,
     is_reload,
     nesting::Nesting,
@@ -77,7 +77,9 @@ pub(super) async fn supervise(
         lease,
         reporter,
         signal_target: args.forward_signals,
-        has_watchdog: args.watchdog,
+        needs_watchdog: args.watchdog,
+        linger: args.linger,
+        cut_short: None,
         terminal,
         lends_unasked,
         stop_at: None,
@@ -89,13 +91,8 @@ pub(super) async fn supervise(
         is_signalled: false,
         typed: Vec::new(),
     };
-    let started = supervisor.guard.start_command(lease, args).await;
+    let started = supervisor.guard.start_command(lease, args, reporter).await;
     if started.is_ok() {
-        if args.watchdog {
-            tracing::info!(
-                "a watchdog is armed: the kernel kills the command with SIGKILL if its lease is not renewed"
-            );
-        }
         supervisor.wait(client, signals).await;
     }
     supervisor.guard.end_all().await;
@@ -142,7 +139,10 @@ struct Supervisor<'a> {
     lease: &'a Lease,
     reporter: &'a Reporter,
     signal_target: SignalTarget,
-    has_watchdog: bool,
+    needs_watchdog: bool,
+    linger: Duration,
+    /// The processes that the command's success has left behind, if they were ended before they had finished.
+    cut_short: Option<String>,
     terminal: Option<Terminal>,
     /// The command has the terminal whenever the job is in the foreground.
     lends_unasked: bool,
@@ -237,10 +237,15 @@ impl Supervisor<'_> {
                 self.reporter.note(&format!(
                     "the command has become a daemon, process {pid}; the lease is kept until it ends"
                 ));
-                if self.has_watchdog {
+                if self.needs_watchdog {
                     self.reporter.note("the watchdog's kill doesn't reach a daemon; start it in the foreground");
                 }
             }
+            FromGuard::Lingering(processes) => self.reporter.note(&format!(
+                "the command has exited, and has left {processes} running; `run` keeps the lease and waits for up to {:?}; if they don't need the lease, add --leave-running",
+                self.linger
+            )),
+            FromGuard::CutShort(processes) => self.cut_short = Some(processes),
             // After a signal, the other processes may just be a little slower.
             FromGuard::LeftBehind(_) if self.is_signalled || self.is_lost => {}
             FromGuard::LeftBehind(count) => self.reporter.note(&format!(
@@ -364,9 +369,17 @@ impl Supervisor<'_> {
             self.reporter.lost(&format!("{}; the command was ended", describe_error(lost)));
             return Ok(LEASE_LOST);
         }
-        if self.has_watchdog && self.exit_code.is_none() {
-            self.reporter
-                .lost("the watchdog has killed the command, because its guard process was frozen or killed");
+        if let Some(processes) = &self.cut_short {
+            let what = format!("the command had left {processes} running, and `run` has ended them");
+            if self.exit_code.is_none() {
+                return Err(CliError::new(what)
+                    .because(format!("they had not finished {:?} after the command", self.linger))
+                    .help("let the command wait for them, or give a longer --linger; if they do no work that counts, give --linger 0"));
+            }
+            self.reporter.note(&what);
+        }
+        if self.exit_code.is_none() && self.guard.has_stalled(self.lease) {
+            self.reporter.lost(WATCHDOG_KILL);
             return Ok(LEASE_LOST);
         }
         self.exit_code.ok_or_else(|| {

@@ -2,15 +2,15 @@
 
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, contextmanager
 from functools import cache, partial
 
 import pytest
-from databases import DATABASES, PostgreSQL
+from databases import DATABASES, MariaDB, PostgreSQL
 from leasehold import SqlFence
 from orders import NEW_TOKEN
 from sql_stores import NAME
-from sql_users import WAYS
+from sql_users import WAYS, Driver
 
 WRITE = "UPDATE account SET balance = balance + 1"
 
@@ -20,6 +20,10 @@ def database_of(kind):
     return kind()
 
 
+def can_admit(kind, user, _driver):
+    return not (issubclass(kind, MariaDB) and user is Driver)
+
+
 class Bank(ExitStack):
     """A database with an account and no fence. `other` is a connection with autocommit."""
 
@@ -27,6 +31,7 @@ class Bank(ExitStack):
         super().__init__()
         self.database = database_of(kind)
         self.new_user = lambda **options: user(self.database, driver, **options)
+        self.can_admit = can_admit(kind, user, driver)
         self.other = self.connect()
         self.execute = partial(self.database.execute, self.other)
         self.run("DROP TABLE IF EXISTS fence", "DROP TABLE IF EXISTS account")
@@ -41,6 +46,14 @@ class Bank(ExitStack):
 
     def user(self, autocommit=False):
         return self.enter_context(closing(self.new_user(autocommit=autocommit)))
+
+    @contextmanager
+    def admitted(self, fence, user):
+        """The user's own transaction with `admit`, or that of the fence where `admit` is refused."""
+        with user.transaction() if self.can_admit else fence.transaction(user.connection):
+            if self.can_admit:
+                fence.admit(user.connection)
+            yield
 
     def balance(self):
         return self.execute("SELECT sum(balance) FROM account").fetchall()[0][0]

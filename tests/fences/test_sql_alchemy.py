@@ -30,7 +30,7 @@ each_asyncio_driver = pytest.mark.parametrize(
 
 if IS_FULL:
     from alembic import autogenerate, migration
-    from sqlalchemy import URL, MetaData, NullPool, exc, orm
+    from sqlalchemy import URL, MetaData, NullPool, exc, orm, text
     from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
     each_session = on([way for way in WAYS if way[1] is Session])
@@ -146,6 +146,36 @@ if IS_FULL:
 
         asyncio.run(work())
         assert (bank.balance(), bank.tokens()) == (1, [NEW_TOKEN])
+
+    @each_asyncio_driver
+    def test_async_session_commits_nothing_after_the_end_of_its_admission(bank, driver):
+        async def work():
+            async with AsyncSession(async_engine(bank, driver)) as session:
+                fence = await session.run_sync(SqlFence.open, NAME, OLD_TOKEN)
+                with pytest.raises(UnknownEffect):
+                    async with session.begin():
+                        await session.run_sync(fence.admit)
+                        await session.execute(text("COMMIT"))
+                        SqlFence.open(bank.other, NAME, NEW_TOKEN)
+                        await session.execute(text("BEGIN"))
+                        session.add(Account(id=2, balance=1))
+
+        asyncio.run(work())
+        assert bank.balance() == 0
+
+    @on([(MariaDB, Session, "pymysql")])
+    def test_admission_is_confirmed_before_a_two_phase_commit(bank):
+        fence = SqlFence.open(bank.other, NAME, OLD_TOKEN)
+        with orm.Session(bank.user().engine, twophase=True) as session:
+            with session.begin():
+                fence.admit(session)
+                session.execute(text(WRITE))
+
+            with pytest.raises(UnknownEffect), session.begin():
+                fence.admit(session)
+                session.execute(text(WRITE))
+                session.execute(text("DELETE FROM fence"))
+        assert bank.balance() == 1
 
     @on_postgresql
     @pytest.mark.parametrize("driver", ["postgresql+asyncpg", "postgresql+psycopg"])

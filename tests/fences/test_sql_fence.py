@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import re
 import signal
 import sqlite3
 import subprocess
@@ -18,7 +19,7 @@ import pytest
 from databases import DATABASES, MariaDB, MySQL, PostgreSQL, SQLite
 from leasehold import Rejected, SqlFence, StaleToken, Unavailable, UnknownEffect, _sql_statements
 from orders import NEW_TOKEN, OLD_TOKEN, PATIENCE_SECONDS
-from sql_bank import WRITE, each_database, each_way, on, on_postgresql
+from sql_bank import WRITE, can_admit, each_database, each_way, on, on_postgresql
 from sql_stores import ADMIT, NAME, OLD_SET_UP, OLD_UPDATE_FENCE, UPDATE_FENCE, RollBack
 from sql_users import WAYS, Driver, SqlAlchemy
 
@@ -30,14 +31,13 @@ def test_opening_outlasts_a_rollback(bank):
     user = bank.user()
     old = SqlFence.open(user.connection, NAME, OLD_TOKEN)
     new = SqlFence.open(user.connection, NAME, NEW_TOKEN)
-    with suppress(RollBack), user.transaction():
-        new.admit(user.connection)
+    with suppress(RollBack), bank.admitted(new, user):
         user.execute(WRITE)
         raise RollBack
     assert bank.tokens() == [NEW_TOKEN]
 
-    with pytest.raises(StaleToken), user.transaction():
-        old.admit(user.connection)
+    with pytest.raises(StaleToken), bank.admitted(old, user):
+        pytest.fail("the block has run")
     with pytest.raises(StaleToken), old.transaction(user.connection):
         pytest.fail("the block has run")
     with pytest.raises(StaleToken):
@@ -55,8 +55,7 @@ def test_opening_outlasts_a_rollback(bank):
 def test_successor_waits_for_an_admitted_transaction(bank):
     user = bank.user()
     fence = SqlFence.open(user.connection, NAME, OLD_TOKEN)
-    with user.transaction():
-        fence.admit(user.connection)
+    with bank.admitted(fence, user):
         opening = bank.open_behind_lock(bank.connect())
         user.execute(WRITE)
     opening.result(PATIENCE_SECONDS)
@@ -74,9 +73,10 @@ def test_work_of_the_caller_is_neither_committed_nor_rolled_back(bank):
             SqlFence.open(user.connection, NAME, NEW_TOKEN)
         with pytest.raises(Rejected, match="; roll back first"), new.transaction(user.connection):
             pytest.fail("the block has run")
-        with pytest.raises(StaleToken):
-            old.admit(user.connection)
-        new.admit(user.connection)
+        if bank.can_admit:
+            with pytest.raises(StaleToken):
+                old.admit(user.connection)
+            new.admit(user.connection)
         assert bank.balance() == 0
     assert bank.balance() == 1
 
@@ -85,7 +85,7 @@ def test_work_of_the_caller_is_neither_committed_nor_rolled_back(bank):
 def test_autocommit_needs_a_transaction(bank):
     user = bank.user(autocommit=True)
     fence = SqlFence.open(bank.other, NAME, OLD_TOKEN)
-    with pytest.raises(Rejected, match="protect nothing"):
+    with pytest.raises(Rejected, match="protect nothing" if bank.can_admit else "bare connection"):
         fence.admit(user.connection)
 
     # With autocommit, a transaction of SQLAlchemy is none for the database.
@@ -123,7 +123,7 @@ def test_other_name_with_the_same_token_does_not_wait(bank):
         assert bank.balance() == 1
 
 
-@on([way for way in WAYS if way[0] is not SQLite])
+@on([way for way in WAYS if way[0] is not SQLite and can_admit(*way)])
 def test_earlier_snapshot_admits_no_stale_token(bank):
     user = bank.user()
     fence = SqlFence.open(user.connection, NAME, OLD_TOKEN)
@@ -239,8 +239,8 @@ def test_holder_notices_that_its_row_was_reset(bank):
 
     with pytest.raises(Rejected, match="was reset"), fence.transaction(user.connection):
         pytest.fail("the block has run")
-    with pytest.raises(Rejected, match="was reset"), user.transaction():
-        fence.admit(user.connection)
+    with pytest.raises(Rejected, match="was reset"), bank.admitted(fence, user):
+        pytest.fail("the block has run")
     assert bank.tokens() == [OLD_TOKEN]
 
 
@@ -462,6 +462,48 @@ def test_second_role_shares_the_table(bank):
     assert second.execute("SHOW lock_timeout").fetchone() == ("0",)
 
 
+def connect_with_path(bank, path):
+    connection = bank.connect()
+    connection.execute(f"SET search_path = {path}")
+    return connection
+
+
+@on_postgresql
+@pytest.mark.parametrize(("first", "second"), [("shop, public", "public"), ("public", "shop")])
+def test_second_table_is_created_only_by_the_statement_for_tenants(bank, first, second):
+    bank.run("CREATE SCHEMA shop")
+    bank.callback(bank.run, "DROP SCHEMA shop CASCADE")
+    service, job = connect_with_path(bank, first), connect_with_path(bank, second)
+    fence = SqlFence.open(service, NAME, OLD_TOKEN)
+    with pytest.raises(Rejected, match="search_path") as refusal:
+        SqlFence.open(job, NAME, NEW_TOKEN)
+    assert bank.execute("SELECT FROM pg_tables WHERE tablename = 'fence'").rowcount == 1
+
+    job.execute(re.search("`(CREATE.*?)`", str(refusal.value), re.DOTALL)[1])
+    SqlFence.open(job, NAME, NEW_TOKEN)
+    SqlFence.open(service, NAME, OLD_TOKEN)
+    with fence.transaction(service):
+        service.execute("UPDATE public.account SET balance = 1")
+    assert bank.balance() == 1
+
+
+@on_postgresql
+def test_search_paths_that_open_at_the_same_time_get_one_table(bank):
+    schemas = [f"shop_{number}" for number in range(6)]
+    bank.run(*(f"CREATE SCHEMA {schema}" for schema in schemas))
+    bank.callback(bank.run, f"DROP SCHEMA {', '.join(schemas)} CASCADE")
+    start = threading.Barrier(len(schemas))
+
+    def take_over(connection):
+        start.wait()
+        with suppress(Rejected):
+            SqlFence.open(connection, NAME, OLD_TOKEN)
+
+    with ThreadPoolExecutor(len(schemas)) as threads:
+        list(threads.map(take_over, [connect_with_path(bank, schema) for schema in schemas]))
+    assert bank.execute("SELECT FROM pg_tables WHERE tablename = 'fence'").rowcount == 1
+
+
 @on_postgresql
 def test_mistakes_with_psycopg_are_errors(bank):
     fence = SqlFence.open(bank.other, NAME, OLD_TOKEN)
@@ -499,3 +541,12 @@ def test_manual_has_the_statements_of_the_package():
         pairs.append(([dialect.create_table, dialect.add_row], kind.SET_UP))
     for in_package, in_manual in pairs:
         assert " ".join(in_package).split() == " ".join(in_manual).split()
+
+
+def test_statements_suit_every_driver():
+    values = [value for name, value in vars(_sql_statements).items() if name.isupper()]
+    dialects = [value for value in values if isinstance(value, _sql_statements.Dialect)]
+    statements = [value for value in values if isinstance(value, str)]
+    statements += [statement for dialect in dialects for statement in vars(dialect).values()]
+    assert len(dialects) == 3
+    assert [statement for statement in statements if re.search(r"::|%|\?|^\s|^select", statement)] == []

@@ -10,11 +10,14 @@ import importlib
 import inspect
 import itertools
 import re
-from collections.abc import Iterator
+from collections.abc import Hashable, Iterator
 from contextlib import AbstractContextManager, closing, contextmanager, suppress
 from typing import Any
 
-from ._sql_statements import IS_SESSION_MARKED, MARK_SESSION, MYSQL, POSTGRESQL, SQLITE, Dialect
+from . import _sql_statements as sql
+from ._errors import Rejected
+from ._sql_hooks import Confirm, DjangoHooks, SqlAlchemyHooks
+from ._sql_statements import MYSQL, POSTGRESQL, SQLITE, Dialect
 
 # The DB-API can't tell whether a transaction is open, so an unknown driver is refused.
 _DRIVERS = {
@@ -107,7 +110,7 @@ class Connection:
 
     def keeps_locks(self) -> bool:
         """After a write: whether its locks last until the caller commits."""
-        if self.dialect is MYSQL and self.execute("SELECT 1 FROM dual WHERE @@autocommit = 0"):
+        if self.dialect is MYSQL and self.execute(sql.IS_AUTOCOMMIT_OFF):
             return True
         return self._is_in_transaction()
 
@@ -127,16 +130,31 @@ class Connection:
 
         # Only the drivers of MySQL reconnect inside the same object.
         if self.dialect is MYSQL:
-            self.execute(MARK_SESSION, mark=self._mark)
+            self.execute(sql.MARK_SESSION, mark=self._mark)
 
     def is_replaced(self) -> bool:
         """Whether the caller's statements go to another session than at `mark_session`."""
-        if _objects_behind(self._driver()) != self._marked_objects:
+        if self._has_other_driver():
             return True
-        return self.dialect is MYSQL and not self.execute(IS_SESSION_MARKED, mark=self._mark)
+        return self.dialect is MYSQL and not self.execute(sql.IS_SESSION_MARKED, mark=self._mark)
 
     def forget_reads(self) -> None:
         """Drops the rows that a framework keeps between transactions."""
+
+    def for_admission(self) -> Connection:
+        """The connection of the caller's own transaction, which stays the same until its end."""
+        if self.dialect is MYSQL:
+            raise Rejected(
+                "`admit` can't fence a bare connection to MariaDB or MySQL, because `TRUNCATE`, other DDL or a "
+                "reconnect would end the admission unnoticed; use `with fence.transaction(connection)`"
+            )
+        return self
+
+    def follow(self, fence: Hashable, confirm: Confirm) -> None:
+        """Lets a framework call `confirm` before it commits writes that may lack the fence. A driver has no hooks."""
+
+    def _has_other_driver(self) -> bool:
+        return _objects_behind(self._driver()) != self._marked_objects
 
     @contextmanager
     def _transaction(self, *, is_explicit: bool) -> Iterator[None]:
@@ -176,7 +194,7 @@ class Connection:
 
         # MySQL has no variable for it, and most drivers hide its flag or don't update it after a query.
         try:
-            self.execute("SET TRANSACTION READ WRITE")
+            self.execute(sql.FAIL_IN_TRANSACTION)
         except Exception as error:
             if error_code(error) != _MYSQL_TRANSACTION_IN_PROGRESS:
                 raise
@@ -208,6 +226,16 @@ class _Django(Connection):
         block: AbstractContextManager[object] = django.atomic(using=self._given.alias)
         return block
 
+    def for_admission(self) -> Connection:
+        # `django.db.connection` is a proxy for the connection of the current thread.
+        return _Django(self._given.ensure_connection.__self__)
+
+    def follow(self, fence: Hashable, confirm: Confirm) -> None:
+        DjangoHooks.follow(self._given, fence, confirm, self._is_intact)
+
+    def _is_intact(self) -> bool:
+        return not self._has_other_driver() and self._is_in_transaction()
+
     def _driver(self) -> Any:
         self._given.ensure_connection()
         return self._given.connection
@@ -234,6 +262,12 @@ class _SqlAlchemy(Connection):
 
     def refuses_statements(self) -> bool:
         return not self._given.in_transaction()
+
+    def for_admission(self) -> Connection:
+        return _SqlAlchemy(self._connection())
+
+    def follow(self, fence: Hashable, confirm: Confirm) -> None:
+        SqlAlchemyHooks.follow(self._given, fence, confirm)
 
     def _connection(self) -> Any:
         return self._given

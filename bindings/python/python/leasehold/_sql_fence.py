@@ -17,6 +17,7 @@ import logging
 import math
 from collections.abc import Container, Iterator
 from contextlib import AbstractContextManager, contextmanager
+from functools import partial
 from typing import Any, overload
 
 from . import _sql_statements as sql
@@ -78,8 +79,9 @@ class SqlFence:
         Give a lease to fence all of its names; a subtree, a shared lease or a permit gets `Rejected`. Or give one name
         and the token of an exclusive lease that covers it.
 
-        It creates the table and the rows if they are missing. After an error, it is safe to call it again.
-        It expires the objects of the given `Session`, which an earlier holder may have changed.
+        It creates the table and the rows if they are missing. But on PostgreSQL, it raises `Rejected` if only a schema
+        outside the search path has the table: a tenant with separate data creates its own. After an error, it is safe
+        to call it again. It expires the objects of the given `Session`, which an earlier holder may have changed.
 
         It waits for an earlier holder's open transaction. On PostgreSQL, it ends that holder's session after
         `evict_after`, which needs the same role or `pg_signal_backend`. If the row stays locked, it raises
@@ -122,15 +124,21 @@ class SqlFence:
 
         Call it first in each transaction: after a read, the snapshot may lack an earlier holder's last writes.
 
-        The admission ends with the transaction, and later writes are not fenced. That happens silently at `TRUNCATE`,
-        other DDL and `LOCK TABLES` on MariaDB and MySQL, at `executescript` of sqlite3, and when a pool or driver
-        reconnects. It also ends with a rollback to a savepoint from before this call. If such a savepoint is released,
-        a successor can't find your session to end it.
+        The database can end the transaction by itself, as MariaDB and MySQL do at `TRUNCATE` and other DDL. With
+        SQLAlchemy and Django, the fence then admits the rest again. If a successor has come in between, or if the
+        connection was replaced, SQLAlchemy's commit or Django's next statement raises `UnknownEffect`.
+
+        A bare connection has no hooks for that. So it gets `Rejected` on MariaDB and MySQL: use `transaction`. On
+        PostgreSQL and SQLite, its admission ends with a commit, a rollback, also to an earlier savepoint, and
+        `executescript`. If an earlier savepoint is released, a successor can't find your session to end it.
 
         After `StaleToken`, you must roll back, as `atomic()` and `begin()` do when the exception leaves their block.
         Raises `Rejected` with autocommit outside a transaction, and in a pipeline of psycopg.
         """
-        self._admit(adapt(connection))
+        database = adapt(connection).for_admission()
+        database.mark_session()
+        self._admit(database)
+        database.follow(self._mark, partial(self._confirm, database))
 
     def __repr__(self) -> str:
         return f"<SqlFence {self._label}, token {self._token}>"
@@ -143,6 +151,11 @@ class SqlFence:
     def _label(self) -> str:
         first, *others = self._names
         return f"{first!r} (and {len(others)} more)" if others else repr(first)
+
+    @property
+    def _mark(self) -> str:
+        """Tells this fence from the others in a transaction."""
+        return f"<{hash(self._names)} {self._token}>"
 
     def _store_token(self, database: Connection, patience: float | None) -> None:
         attempts = 0
@@ -200,28 +213,37 @@ class SqlFence:
             self._admit(database)
             yield
 
-            if database.refuses_statements():
-                return
-            if database.is_replaced():
-                raise UnknownEffect(
-                    f"the connection was replaced inside a transaction of the fence {self._label}, so only a part "
-                    "of the block may be applied; check the data, and reconnect only between blocks"
-                )
+            if not database.refuses_statements():
+                self._confirm(database)
 
-            # If the block has committed or rolled back, the driver has begun another transaction, without the lock.
-            # Only then can the token be stale here, and `StaleToken` would deny what the block has committed.
-            try:
-                self._admit(database)
-            except (Rejected, StaleToken) as error:
-                raise UnknownEffect(
-                    f"the block has ended its transaction, so it may have written without the fence {self._label}; "
-                    "use one block for each transaction"
-                ) from error
+    def _confirm(self, database: Connection) -> None:
+        """Makes sure that the transaction has the rows locked, and that no successor has come since the admission."""
+        if database.is_replaced():
+            raise UnknownEffect(
+                f"the connection was replaced inside a transaction of the fence {self._label}, so only a part "
+                "of the block may be applied; check the data, and reconnect only between blocks"
+            )
+        if database.dialect is sql.POSTGRESQL and database.execute(sql.IS_TRANSACTION_MARKED, mark=self._mark):
+            return
+
+        # If the block has committed or rolled back, the driver has begun another transaction, without the lock.
+        # Only then can the token be stale here, and `StaleToken` would deny what the block has committed.
+        try:
+            self._admit(database)
+        except (Rejected, StaleToken) as error:
+            raise UnknownEffect(
+                f"the block has ended its transaction, so it may have written without the fence {self._label}; "
+                "use one block for each transaction"
+            ) from error
 
     def _admit(self, database: Connection) -> None:
-        if database.dialect is sql.POSTGRESQL:
-            database.execute(sql.AWAIT_TURN, name=self._names[0], token=self._token)
+        if database.dialect is not sql.POSTGRESQL:
+            self._lock_rows(database, sql.ADMIT)
+            return
+
+        database.execute(sql.AWAIT_TURN, name=self._names[0], token=self._token)
         self._lock_rows(database, sql.ADMIT)
+        database.execute(sql.MARK_TRANSACTION, mark=self._mark)
 
     def _lock_rows(self, database: Connection, update: str, missing: Container[str] = ()) -> None:
         for name in self._names:
@@ -316,7 +338,7 @@ def _opening_transaction(database: Connection, patience: float | None) -> Iterat
     with database.transaction():
         if database.dialect is sql.POSTGRESQL:
             # At a higher level, each commit of a busy earlier holder would fail the opening.
-            database.execute("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
+            database.execute(sql.READ_COMMITTED)
             if patience is not None:
                 _limit_wait(database, patience)
         yield
@@ -335,17 +357,28 @@ def _provide_table(database: Connection, patience: float | None) -> None:
 
     try:
         with _opening_transaction(database, patience):
-            # PostgreSQL's default search path begins with the role's own schema.
-            if database.dialect is sql.POSTGRESQL and database.execute(sql.HAS_TABLE_OF_OTHER_ROLE):
-                raise Rejected(
-                    "the table `fence` is in a schema that this role doesn't see, and a second one would lack its "
-                    "tokens; add that schema to `search_path`, or if the data is separate, create the table yourself"
-                )
-            database.execute(database.dialect.create_table)
+            if _may_create_table(database):
+                database.execute(database.dialect.create_table)
     except Exception as error:
-        # PostgreSQL fails the second of two simultaneous creations, with one of these codes for a duplicate.
-        if error_code(error) not in ("23505", "42710", "42P07") or not _has_table(database):
+        # PostgreSQL fails the second of two simultaneous creations, with one of these codes for a duplicate. The other
+        # one may be a migration, which doesn't wait for its turn.
+        if error_code(error) not in ("23505", "42710", "42P07"):
             raise
+
+    if not _has_table(database):
+        raise Rejected(
+            "the table `fence` is in a schema that this connection doesn't find, and a second one would lack its "
+            "tokens; add that schema to `search_path`, or for a tenant with separate data, run "
+            f"`{database.dialect.create_table}` on this connection"
+        )
+
+
+def _may_create_table(database: Connection) -> bool:
+    """Two search paths can reach the same data. With a table `fence` each, neither writer would refuse the other."""
+    if database.dialect is not sql.POSTGRESQL:
+        return True
+    database.execute(sql.AWAIT_CREATION)
+    return not database.execute(sql.HAS_TABLE_IN_ANY_SCHEMA)
 
 
 def _has_table(database: Connection) -> bool:
@@ -354,7 +387,7 @@ def _has_table(database: Connection) -> bool:
             return False
 
         # Only the operator knows to which name the token in a table without names belongs.
-        if not database.execute(database.dialect.has_names):
+        if not database.execute(database.dialect.has_safe_key):
             raise Rejected(
                 "the table `fence` lacks the unique key `name`, which on MariaDB and MySQL must be a VARBINARY(512) in "
                 'InnoDB; keep its tokens, and follow "Upgrading the table of 0.1.5" in the manual\'s page on upgrades'

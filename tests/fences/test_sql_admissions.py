@@ -1,0 +1,180 @@
+"""`SqlFence.admit` in a transaction that ends before its framework commits."""
+
+from contextlib import suppress
+
+import pytest
+from databases import IS_FULL, MariaDB, PostgreSQL, SQLite
+from leasehold import Rejected, SqlFence, UnknownEffect
+from orders import NEW_TOKEN, OLD_TOKEN, PATIENCE_SECONDS
+from sql_bank import WRITE, can_admit, on
+from sql_stores import NAME, RollBack
+from sql_users import WAYS, Django, DjangoWithoutAutocommit, Driver, Session
+
+INSERT = "INSERT INTO account VALUES (2, 10)"
+
+
+def driver_of(user):
+    if isinstance(user, Django):
+        return user.connection.connection
+    connection = user.connection.connection() if isinstance(user, Session) else user.connection
+    return connection.connection.dbapi_connection
+
+
+def end_transaction(bank, user, how):
+    if how == "driver":
+        driver_of(user).commit()
+    elif how == "chain" and isinstance(bank.database, PostgreSQL):
+        user.execute("SELECT 1; COMMIT AND CHAIN")
+    elif how == "chain" and isinstance(bank.database, MariaDB):
+        user.execute("COMMIT AND CHAIN")
+    else:
+        user.execute("TRUNCATE account" if isinstance(bank.database, MariaDB) else "COMMIT")
+
+
+@on([way for way in WAYS if not can_admit(*way)])
+def test_bare_connection_to_mysql_is_sent_to_transaction(bank):
+    user = bank.user()
+    fence = SqlFence.open(user.connection, NAME, OLD_TOKEN)
+    with pytest.raises(Rejected, match=r"fence\.transaction"):
+        fence.admit(user.connection)
+
+    with fence.transaction(user.connection):
+        user.execute(WRITE)
+    assert bank.balance() == 1
+
+
+if IS_FULL:
+    FRAMEWORKS = [way for way in WAYS if way[1] is not Driver]
+    each_framework = on(FRAMEWORKS)
+    on_django = on([way for way in WAYS if way[1] is Django])
+
+    @each_framework
+    @pytest.mark.parametrize("how", ["statement", "driver", "chain"])
+    def test_write_after_the_end_of_the_admission_is_not_committed(bank, how):
+        user = bank.user()
+        fence = SqlFence.open(user.connection, NAME, OLD_TOKEN)
+        with pytest.raises(UnknownEffect), bank.admitted(fence, user):
+            end_transaction(bank, user, how)
+            new = SqlFence.open(bank.other, NAME, NEW_TOKEN)
+            with suppress(UnknownEffect):
+                user.execute(INSERT)
+            user.execute(WRITE)
+        assert not bank.balance()
+
+        # The connection still works, and keeps nothing of the refused transaction.
+        with bank.admitted(new, user):
+            user.execute("INSERT INTO account VALUES (3, 1)")
+        assert bank.balance() == 1
+
+    @on([way for way in FRAMEWORKS if way[0] is not SQLite])
+    def test_rest_of_the_transaction_is_admitted_without_a_successor(bank):
+        user = bank.user()
+        with bank.admitted(SqlFence.open(user.connection, NAME, OLD_TOKEN), user):
+            end_transaction(bank, user, "statement")
+            user.execute(INSERT)
+        assert bank.balance() == 10
+
+    @on([way for way in FRAMEWORKS if way[0] is not SQLite])
+    def test_each_fence_of_a_transaction_is_confirmed(bank):
+        user = bank.user()
+        first, second = (SqlFence.open(user.connection, name, OLD_TOKEN) for name in ("a", "b"))
+        with pytest.raises(UnknownEffect, match="'b'"), bank.admitted(first, user):
+            second.admit(user.connection)
+            end_transaction(bank, user, "statement")
+            SqlFence.open(bank.other, "b", NEW_TOKEN)
+            user.execute(INSERT)
+        assert not bank.balance()
+
+    @each_framework
+    @pytest.mark.parametrize("fails", [False, True])
+    def test_later_transaction_is_not_fenced(bank, fails):
+        user = bank.user()
+        with suppress(RollBack), bank.admitted(SqlFence.open(user.connection, NAME, OLD_TOKEN), user):
+            user.execute("DROP TABLE IF EXISTS scratch")
+            if fails:
+                raise RollBack
+        SqlFence.open(bank.other, NAME, NEW_TOKEN)
+
+        with user.transaction():
+            user.execute(WRITE)
+        assert bank.balance() == 1
+
+    @on([way for way in FRAMEWORKS if way[2] == "pymysql"])
+    def test_driver_that_reconnects_commits_no_half(bank):
+        user = bank.user()
+        with pytest.raises(UnknownEffect, match="replaced"):
+            with bank.admitted(SqlFence.open(user.connection, NAME, OLD_TOKEN), user):
+                user.execute(WRITE)
+                session = driver_of(user).thread_id()
+                bank.run(f"KILL {session}")
+                replace_session(user)
+                user.execute(INSERT)
+        assert bank.balance() == 0
+
+    def replace_session(user):
+        if isinstance(user, Django):
+            # As a pool in the backend does it, behind Django's back.
+            driver = user.connection.get_new_connection(user.connection.get_connection_params())
+            user.connection.connection = driver
+        else:
+            driver_of(user).close()
+            driver_of(user).connect()
+
+    @on([way for way in FRAMEWORKS if way[0] is PostgreSQL])
+    def test_rollback_to_an_earlier_savepoint_is_noticed(bank):
+        user = bank.user()
+        fence = SqlFence.open(user.connection, NAME, OLD_TOKEN)
+        nested = user.connection.begin_nested if hasattr(user, "engine") else lambda: Django.transaction(user)
+        with pytest.raises(UnknownEffect), user.transaction():
+            with suppress(RollBack), nested():
+                fence.admit(user.connection)
+                raise RollBack
+
+            # Django has locked the row again by now.
+            if isinstance(user, Django):
+                user.execute("COMMIT")
+            SqlFence.open(bank.other, NAME, NEW_TOKEN)
+            user.execute(INSERT)
+        assert bank.balance() == 0
+
+    @on([way for way in FRAMEWORKS if way[0] is PostgreSQL])
+    def test_admitted_transaction_can_change_its_search_path(bank):
+        user = bank.user()
+        with bank.admitted(SqlFence.open(user.connection, NAME, OLD_TOKEN), user):
+            user.execute("SET LOCAL search_path = ''")
+            user.execute("UPDATE public.account SET balance = 1")
+        assert bank.balance() == 1
+
+    @on_django
+    @pytest.mark.parametrize("closes", [False, True])
+    def test_django_refuses_to_reconnect_inside_an_admitted_block(bank, closes):
+        user = bank.user()
+        fence = SqlFence.open(user.connection, NAME, OLD_TOKEN)
+        with pytest.raises(UnknownEffect, match="replaced"), bank.admitted(fence, user):
+            user.execute(WRITE)
+            (user.connection if closes else driver_of(user)).close()
+            user.connection.connect()
+            user.execute(INSERT)
+        assert bank.balance() == 0
+
+        # Between blocks, as at the end of a request, that is fine.
+        with suppress(RollBack), bank.admitted(fence, user):
+            raise RollBack
+        user.connection.close()
+        with bank.admitted(fence, user):
+            user.execute(WRITE)
+        assert bank.balance() == 1
+
+    @on([way for way in WAYS if way[1] in (Django, DjangoWithoutAutocommit) and way[0] is MariaDB])
+    def test_django_locks_the_row_again_after_truncate(bank):
+        user = bank.user()
+        fence = SqlFence.open(user.connection, NAME, OLD_TOKEN)
+        with user.transaction():
+            # The end of this block must remove its own wrapper, and not that of the fence.
+            with user.connection.execute_wrapper(lambda execute, *arguments: execute(*arguments)):
+                fence.admit(user.connection)
+            user.execute("TRUNCATE account")
+            user.execute(INSERT)
+            opening = bank.open_behind_lock(bank.connect())
+        opening.result(PATIENCE_SECONDS)
+        assert bank.balance() == 10

@@ -16,7 +16,7 @@ _OTHER_INVISIBLE = re.compile(
     "[\u034f\u115f\u1160\u17b4\u17b5\u180b-\u180f\u2800\u3164\ufe00-\ufe0f\uffa0\U000e0100-\U000e01ef]"
 )
 """Fillers and variation selectors, which Unicode counts as letters, marks or symbols."""
-_NAME_CHARACTERS_MAX = 512
+NAME_CHARACTERS_MAX = 512
 """The cluster refuses longer names, so they need no warning and no room in the cache."""
 
 _look_alikes = LogLimit()
@@ -65,7 +65,7 @@ def checked_name_type(name: object, what: str = "a name") -> str:
 
 def examine_name(name: str, *, is_prefix: bool = False) -> None:
     """Raises `TypeError` for a wrong type. Logs a warning if a reader would take the name for another one."""
-    if len(checked_name_type(name)) <= _NAME_CHARACTERS_MAX:
+    if len(checked_name_type(name)) <= NAME_CHARACTERS_MAX:
         cause = _cause(name.rstrip(" ") if is_prefix else name)
         if cause is not None:
             _warn_once(name, cause)

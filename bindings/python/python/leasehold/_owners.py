@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ._greenlets import current_greenlet
-from ._names import Names
+from ._names import NAME_CHARACTERS_MAX, Names
 
 if TYPE_CHECKING:
     from ._lease import Lease
@@ -89,10 +89,10 @@ class Owner(NamedTuple):
         can't end while a task of that loop waits.
         """
         if blocks_thread:
-            held = [holding for holdings in list(by_task.values()) for holding in holdings]
+            held = [holding for task in list(by_task) for holding in _keep_valid(by_task, task)]
         else:
-            around_loop = [] if self.task is None else by_task.get(None, [])
-            held = by_task.get(self.task, []) + [holding for holding in around_loop if holding.has_block]
+            around_loop = [] if self.task is None else _keep_valid(by_task, None)
+            held = _keep_valid(by_task, self.task) + [holding for holding in around_loop if holding.has_block]
         valid = [(token, each.mode) for each in held if (token := each.valid_token()) is not None]
         has_room = mode.permits is not None and len(valid) < mode.permits
         if has_room and all(other == mode for _, other in valid):
@@ -128,45 +128,76 @@ def _parts(names: Names) -> list[_Part]:
     return [(name, False) for name in names.names] + [(root, True) for root in names.subtrees]
 
 
+def _keep_valid(by_task: _ByTask, task: object) -> list[_Holding]:
+    """The task's valid holdings. Forgets the others, so that no later request looks at them again."""
+    valid = [holding for holding in by_task.pop(task, ()) if holding.valid_token() is not None]
+    if valid:
+        by_task[task] = valid
+    return valid
+
+
+def _roots_above(name: str) -> Iterator[str]:
+    """`a/b` and `a` for `a/b/c`."""
+    while name := name.rpartition("/")[0]:
+        yield name
+
+
 class _Holdings:
-    """The leases that one thread or greenlet has acquired. No other one uses this object, so it needs no lock."""
+    """The leases that one thread or greenlet has acquired. No other one uses this object, so it needs no lock.
+
+    A request looks only at the leases that overlap it, so its cost doesn't grow with the others.
+    """
 
     def __init__(self) -> None:
-        self.by_part: dict[_Part, _ByTask] = {}
+        self._by_part: dict[_Part, _ByTask] = {}
+        self._below: dict[str, dict[_Part, _ByTask]] = {}
+        """For each root, the entries of `_by_part` that are below it."""
         self._additions_until_pruning = _PRUNE_AFTER_MIN
 
     def overlapping(self, part: _Part) -> Iterator[tuple[str, _ByTask]]:
         """The holdings that have a name in common with the part, each with that name."""
         name, is_subtree = part
-        if by_task := self.by_part.get((name, False)):
-            yield name, by_task
-        # The call that uses the name reports a wrong type.
-        root = name if isinstance(name, str) else ""
-        while root:
-            if by_task := self.by_part.get((root, True)):
+        # The call that uses the name refuses these.
+        if not isinstance(name, str) or len(name) > NAME_CHARACTERS_MAX:
+            return
+
+        for covering in [(name, False), (name, True), *((root, True) for root in _roots_above(name))]:
+            if by_task := self._by_part.get(covering):
                 yield name, by_task
-            root = root.rpartition("/")[0]
         if is_subtree:
-            for (below, _), by_task in list(self.by_part.items()):
-                if below.startswith(f"{name}/"):
-                    yield below, by_task
+            for below, by_task in list(self._below.get(name, {}).items()):
+                if any(_keep_valid(by_task, task) for task in list(by_task)):
+                    yield below[0], by_task
+                else:
+                    self._remove(below)
 
     def add(self, part: _Part, task: object, holding: _Holding) -> None:
-        self.by_part.setdefault(part, {}).setdefault(task, []).append(holding)
+        if (by_task := self._by_part.get(part)) is None:
+            by_task = self._by_part[part] = {}
+            for root in _roots_above(part[0]):
+                self._below.setdefault(root, {})[part] = by_task
+        by_task.setdefault(task, []).append(holding)
+
         self._additions_until_pruning -= 1
         if self._additions_until_pruning <= 0:
             self._prune()
 
+    def _remove(self, part: _Part) -> None:
+        self._by_part.pop(part, None)
+        for root in _roots_above(part[0]):
+            parts = self._below.get(root, {})
+            parts.pop(part, None)
+            if not parts:
+                self._below.pop(root, None)
+
     def _prune(self) -> None:
         """Forgets the leases that have ended. The work for each acquire is constant on average."""
-        kept: dict[_Part, _ByTask] = {}
         count = 0
-        for part, by_task in list(self.by_part.items()):
-            for task, holdings in list(by_task.items()):
-                if valid := [holding for holding in holdings if holding.valid_token() is not None]:
-                    kept.setdefault(part, {})[task] = valid
-                    count += len(valid)
-        self.by_part, self._additions_until_pruning = kept, max(count, _PRUNE_AFTER_MIN)
+        for part, by_task in list(self._by_part.items()):
+            count += sum(len(_keep_valid(by_task, task)) for task in list(by_task))
+            if not by_task:
+                self._remove(part)
+        self._additions_until_pruning = max(count, _PRUNE_AFTER_MIN)
 
 
 _holdings: weakref.WeakKeyDictionary[Any, _Holdings] = weakref.WeakKeyDictionary()

@@ -135,7 +135,7 @@ async fn main() -> Result<()> {
     let lease = locks.acquire("account").await?;
     let outcome = take_deposits(&mut database, &lease).await;
 
-    // This also releases the lease.
+    drop(lease); // the close waits for this release
     locks.close().await;
     outcome
 }

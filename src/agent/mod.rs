@@ -440,7 +440,7 @@ impl Agent {
         &self.shared.current.settings().backends.security
     }
 
-    /// Leaves the cluster for good: releases the leases, transfers leadership, ends the membership, then stops as
+    /// Leaves the cluster for good: ends the leases, transfers leadership, ends the membership, then stops as
     /// [`shutdown`](Self::shutdown) does. For a restart, only shut the agent down.
     ///
     /// The agent can come back later: with its data directory as the same member, otherwise as a new one.
@@ -506,7 +506,7 @@ impl Agent {
         self.shared.current.wait_until_stopped().await
     }
 
-    /// Stops the agent: releases its leases, cancels its acquires, transfers leadership, ends every task, closes the storage and frees the
+    /// Stops the agent: ends its leases, cancels its acquires, transfers leadership, ends every task, closes the storage and frees the
     /// port. May be called more than once; every call waits for the end. Dropping the future leaves this to finish in
     /// the background.
     ///
@@ -517,7 +517,8 @@ impl Agent {
     /// Before all that, it recalls the leases with a [grace period](crate::leases::LeaseRequest::grace_period), and waits for their work.
     /// If the disk hangs, it logs an error and returns 12 s after that.
     ///
-    /// [`ClusterHandle`] has a table of what becomes of each kind of lease.
+    /// Release your leases first: the agent waits only 1 s for that, and leaves the rest to expire. [`ClusterHandle`] has a table of
+    /// what becomes of each kind of lease.
     pub async fn shutdown(&self) {
         // The error is in the log.
         let _ = self.shutdown_boxed().await;

@@ -6,8 +6,6 @@ use std::{
     time::Duration,
 };
 
-use futures_util::FutureExt as _;
-
 use super::{
     context::NodeContext,
     earlier_guards::EarlierGuards,
@@ -31,7 +29,7 @@ use super::{
 };
 use crate::{
     expiry::holder::LossReason,
-    lease::{CommandQueue, release_at_stop},
+    lease::CommandQueue,
     raft::{Consensus, Replica},
     rpc::{Call, RequestError, Slowdown},
     runtime,
@@ -40,8 +38,10 @@ use crate::{
     types::NodeId,
 };
 
-/// How long an agent that shuts down tries to release its leases, unless changes usually take half of that or more.
+/// How long an agent that shuts down waits for the next answer to its releases, unless changes usually take half of that or more.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long it waits for all of them, while the answers keep coming.
+const RELEASES_TIME_MAX: Duration = Duration::from_secs(60);
 const HEALTH_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 /// See the module's documentation.
@@ -291,7 +291,7 @@ impl Node {
         receiver.await.unwrap_or_else(|_| Err(RequestError::Stopped("the agent is shutting down".to_owned())))
     }
 
-    /// Releases the leases, transfers leadership and leaves the membership. If this fails, the agent continues without
+    /// Ends the leases, transfers leadership and leaves the membership. If this fails, the agent continues without
     /// its leases.
     async fn leave(&self) -> Result<(), RequestError> {
         let NodeContext { settings, live, lifecycle, .. } = &self.context;
@@ -300,8 +300,7 @@ impl Node {
         live.renewer.recall_all(&LossReason::AgentStopped).await;
         lifecycle.transition_to_leaving();
         had_leases |= live.renewer.has_entries();
-        let releases = live.renewer.end_all(&LossReason::AgentStopped);
-        self.release_all(releases).await;
+        self.end_leases().await;
         let result = departure::leave_membership(&*self.router, self.consensus(), &self.manager).await;
         match &result {
             Ok(()) => {
@@ -331,13 +330,8 @@ impl Node {
             // No leader can release them.
             live.renewer.end_all(&LossReason::ClusterLost);
         } else {
-            let releases = live.renewer.end_all(&LossReason::AgentStopped);
-            departure::run_stop_step(&self.context, RELEASE_TIMEOUT, self.release_timeout(), async {
-                self.release_all(releases).await;
-                // These include the releases of leases that were dropped a moment ago.
-                lease_tasks.wait().await;
-            })
-            .await;
+            departure::run_stop_step(&self.context, RELEASE_TIMEOUT, RELEASES_TIME_MAX, self.end_leases())
+                .await;
         }
         lease_tasks.stop();
         self.depart().await;
@@ -365,12 +359,12 @@ impl Node {
         }
     }
 
-    fn release_timeout(&self) -> Duration {
-        RELEASE_TIMEOUT.max(2 * self.router.leader().usual_answers().change)
-    }
-
-    async fn release_all(&self, calls: Vec<Call<Outcome>>) {
-        let releases = calls.iter().map(|call| self.router.leader().call(call, self.release_timeout()));
-        release_at_stop(releases.map(|release| release.map(|result| result.is_ok()))).await;
+    /// Ends the leases in this process, and waits for the releases of the program.
+    async fn end_leases(&self) {
+        let NodeContext { live, lease_tasks, .. } = &self.context;
+        let leader = self.router.leader();
+        let patience = RELEASE_TIMEOUT.max(2 * leader.usual_answers().change);
+        let send = |call: Call<Outcome>| async move { leader.call(&call, patience).await.is_ok() };
+        live.renewer.stop(&LossReason::AgentStopped, lease_tasks, patience, send).await;
     }
 }

@@ -295,6 +295,8 @@ pub struct Tenure {
     pub(crate) was_awaited: bool,
     /// When such a holder was last observed to wait.
     pub(crate) awaited_until: Duration,
+    /// Whether the holder had neither released nor dropped the lease when the log ended it, even if it was lost by then.
+    pub(crate) was_kept_to_end: bool,
 }
 
 impl Tenure {
@@ -326,6 +328,7 @@ impl Tenure {
             was_recorded_late: false,
             was_awaited: false,
             awaited_until: Duration::ZERO,
+            was_kept_to_end: false,
         }
     }
 

@@ -44,6 +44,8 @@ struct RecorderState {
     history: History,
     /// Leases that may still be held, with the indexes of their tenures.
     observed: Vec<(usize, Weak<Lease>)>,
+    /// The leases that the log has not ended, with the indexes of their last tenures.
+    unended: BTreeMap<LeaseId, (usize, Weak<Lease>)>,
     /// The exclusive leases in the log that have not ended, with the names of their agents.
     holders: BTreeMap<Token, String>,
     /// The index of the running process of each agent.
@@ -134,6 +136,7 @@ impl Recorder {
         let mut state = self.state();
         let number = state.history.tenures.len();
         state.history.tenures.push(tenure);
+        state.unended.insert(lease.id(), (number, Arc::downgrade(lease)));
         if is_in_process || state.history.requesters.contains_key(&lease.id()) {
             state.process_tenures.entry(agent).or_default().insert(number);
         }
@@ -353,7 +356,14 @@ impl RecorderState {
                 ChangeKind::Granted { token, agent, .. } => {
                     self.holders.insert(*token, agent.as_str().to_owned());
                 }
-                ChangeKind::Ended { token, .. } => drop(self.holders.remove(token)),
+                ChangeKind::Ended { token, .. } => {
+                    self.holders.remove(token);
+                    if let Some((number, lease)) = self.unended.remove(&changed.lease_id)
+                        && let Some(tenure) = self.history.tenures.get_mut(number)
+                    {
+                        tenure.was_kept_to_end = lease.strong_count() > 0 && !tenure.released;
+                    }
+                }
                 _ => {}
             }
         }

@@ -40,7 +40,6 @@ use std::{
     time::Duration,
 };
 
-use futures_util::FutureExt as _;
 use tokio::sync::Notify;
 
 use self::reconnections::Reconnections;
@@ -52,7 +51,7 @@ use crate::{
     admission::{Class, ConcurrencyLimit, ReservedCapacity},
     config::Timing,
     expiry::holder::LossReason,
-    lease::{Answer, AnswerTimes, Renewer, Requester, UsualAnswers, release_at_stop, try_ask_once},
+    lease::{Answer, AnswerTimes, Renewer, Requester, UsualAnswers, try_ask_once},
     rpc::{Call, Request, RequestError, Response},
     runtime::{self, BoxFuture, Either, Stopwatch, Tasks, clock::Clock, lock, watch},
     state_machine::Outcome,
@@ -61,7 +60,7 @@ use crate::{
 };
 
 const CLOSED: &str = "the client was closed";
-/// How long a closing client tries to release its leases, unless changes usually take half of that or more.
+/// How long a closing client waits for the next answer to its releases, unless changes usually take half of that or more.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 /// After an agent has refused a batch, as one of release 0.1.1 does, requests are sent alone for this time.
 const WITHOUT_BATCHES: Duration = Duration::from_secs(10);
@@ -195,23 +194,17 @@ impl FailoverClient {
     async fn shut_down(&self, renewer: &Renewer) {
         renewer.recall_all(&LossReason::ClientClosed).await;
         self.closing.store(true, Ordering::Release);
-        let releases = renewer.end_all(&LossReason::ClientClosed);
-        let _ = runtime::timeout(self.release_timeout(), async {
-            self.release_all(releases).await;
-            self.lease_tasks.wait().await;
-        })
-        .await;
+        let patience = self.release_timeout();
+        let send = |call: Call<Outcome>| async move {
+            self.ask_with_failover(call.request(), patience, None).await.result.is_ok()
+        };
+        renewer.stop(&LossReason::ClientClosed, &self.lease_tasks, patience, send).await;
+
         self.lease_tasks.stop();
         self.connection().transport.shutdown().await;
         self.lease_tasks.wait().await;
         self.tasks.stop();
         self.tasks.wait().await;
-    }
-
-    async fn release_all(&self, calls: Vec<Call<Outcome>>) {
-        let releases =
-            calls.iter().map(|call| self.ask_with_failover(call.request(), self.release_timeout(), None));
-        release_at_stop(releases.map(|release| release.map(|answer| answer.result.is_ok()))).await;
     }
 }
 

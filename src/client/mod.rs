@@ -234,8 +234,11 @@ impl Client {
 
     /// Closes the client. It first recalls the leases with a [grace period](crate::leases::LeaseRequest::grace_period), and waits for their work.
     ///
-    /// Its other leases are lost at once. Then the client tries to release them, and to cancel its acquires, for 2 s,
-    /// or for twice the time that changes have taken lately; otherwise they expire.
+    /// Its other leases are lost at once, and its acquires are cancelled. It waits 1 s for the program to release or drop these
+    /// leases, and leaves the rest to expire, with a warning. So release your leases first.
+    ///
+    /// Then it waits until the cluster has confirmed the releases. It gives up when no answer has come for 2 s, or for twice the
+    /// time that changes have taken lately.
     ///
     /// May be called more than once; every call waits for the end. After dropping the future, this continues in the
     /// background.

@@ -13,7 +13,7 @@ pub mod leases {
 
 /// What an [`Election`](crate::Election) gives to its candidates and observers.
 pub mod elections {
-    pub use crate::lease::{Leader, Leadership, Observer};
+    pub use crate::lease::{Leader, Leadership, Observer, WorkResult};
 }
 
 /// Workers that divide the shards of a group among themselves. See [`ClusterHandle::shards`](crate::ClusterHandle::shards).

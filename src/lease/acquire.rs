@@ -29,8 +29,6 @@ use super::{
     cluster::HeartbeatRecorder,
     command_queue::CommandQueue,
     grant_polls::GrantPolls,
-    pending_releases::PendingReleases,
-    release_rule::ReleaseMode,
     renewer::{RenewalPolicy, Renewer},
     requested_names::RequestedNames,
     requester::Requester,
@@ -59,8 +57,8 @@ use crate::{
 /// | [`wait_at_most`](Self::wait_at_most) | no limit | how long to wait in the queue |
 /// | [`metadata`](Self::metadata) | none | data that others see beside the holder's name |
 /// | [`without_renewal`](Self::without_renewal) | renewed | leaves the renewals to the caller |
-/// | [`manual_release`](Self::manual_release) | automatic | leaves the release to the caller |
-/// | [`grace_period`](Self::grace_period) | none | how long a stop of the agent or client waits for the work |
+/// | [`manual_release`](Self::manual_release) | a drop releases, too | only a call releases the lease |
+/// | [`grace_period`](Self::grace_period) | none | how long the lease stays valid when its agent or client stops |
 /// | [`watchdog`](Self::watchdog) | none | kills this process before anybody else gets a lease that it still has |
 /// | [`yield_to`](Self::yield_to) | nobody | the waiters that recall the lease |
 /// | [`mode`](Self::mode) | exclusive | whether other leases on the name can exist at the same time |
@@ -155,16 +153,12 @@ impl LeaseRequest {
         self
     }
 
-    /// Leaves the release to the caller: only [`Lease::release`] releases the lease. If the lease is dropped or
-    /// revoked, or the agent or client stops, it expires within its ttl instead.
+    /// Only a call such as [`Lease::release`] releases the lease. If it is dropped, it expires within its ttl instead.
     ///
-    /// Use it for work that can't end at the moment of the loss, such as a child process that has to be stopped
-    /// first. Then the next holder gets the name only after this work has ended, or after the ttl.
-    ///
-    /// Hazard: after a stop, the next start on this machine ends the lease at once. If the work may still run, call
-    /// [`Lease::leave_to_expire`] before the stop.
+    /// Use it for work that outlives a panic or an early return, such as a child process. Then the next holder gets the
+    /// name only after this work has ended, or after the ttl.
     pub fn manual_release(mut self) -> Self {
-        self.policy.release.restrict_to(ReleaseMode::Manual);
+        self.policy.release.is_manual = true;
         self
     }
 
@@ -179,9 +173,9 @@ impl LeaseRequest {
     ///
     /// The stop first [recalls](Lease::recalled) the lease, which stays valid. Release or drop it when the work has ended. If that takes
     /// longer than the grace period, [`check`](Lease::check) fails, and the lease is [left to expire](Lease::leave_to_expire). An acquire
-    /// that still waits fails with [`AcquireError::Stopped`]. A revoked lease, too, is released only when it is dropped.
+    /// that still waits fails with [`AcquireError::Stopped`].
     ///
-    /// Without it, a stop releases the lease at once, even if a thread still works.
+    /// Without it, `check` fails as soon as the stop begins, and the stop waits 1 s for the release.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -297,7 +291,7 @@ impl LeaseRequest {
     /// for several names wait like all others.
     pub fn lock_delay(mut self, span: Duration) -> Self {
         self.lock_delay = span;
-        self.policy.release.has_lock_delay = !span.is_zero();
+        self.policy.release.expires_if_lost = !span.is_zero();
         self
     }
 
@@ -533,7 +527,6 @@ fn check_yield(
 pub(crate) struct LeaseContext {
     pub(crate) requester: Arc<dyn Requester>,
     pub(crate) renewer: Arc<Renewer>,
-    pub(super) pending_releases: PendingReleases,
     pub(super) queue: Arc<CommandQueue>,
     pub(super) grant_polls: GrantPolls,
     pub(super) heartbeat_recorder: OnceLock<HeartbeatRecorder>,
@@ -543,14 +536,12 @@ pub(crate) struct LeaseContext {
 
 impl LeaseContext {
     pub(crate) fn new(requester: Arc<dyn Requester>, renewer: Arc<Renewer>) -> Arc<Self> {
-        let (pending_releases, grant_polls) = Default::default();
         let queue = CommandQueue::new(requester.clone());
         Arc::new(Self {
             requester,
             renewer,
-            pending_releases,
             queue,
-            grant_polls,
+            grant_polls: GrantPolls::default(),
             heartbeat_recorder: OnceLock::new(),
             watchdogs: OnceLock::new(),
         })

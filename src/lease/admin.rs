@@ -1,7 +1,7 @@
 //! [`ClusterHandle`], continued: inspect a name, revoke its leases, change the membership and the memory budget.
 //!
 //! A revocation doesn't end a lease; `src/state_machine/apply.rs` explains why. It forbids renewals and notifies the
-//! holder, which then stops and releases the lease. This takes about a round trip. A holder that can't be reached
+//! holder, whose program then stops and releases the lease. A holder that can't be reached
 //! stops by its own clock, and the lease expires.
 //!
 //! A revocation can name the next holder, which must already wait for the name. So an operator can transfer a lease without
@@ -31,9 +31,8 @@ impl ClusterHandle {
     /// Revokes every lease that covers the name, with all of its other names. Returns the revoked holders; empty if the name
     /// was free.
     ///
-    /// A revoked lease can't be renewed any more. Its holder is notified ([`LossReason::Revoked`]), and the lease is released at once,
-    /// also under running work. With a grace period, a manual release or a [watchdog](crate::LeaseRequest::watchdog), it stays until its
-    /// holder gives it up, or until it expires. The lease of a holder that can't be reached expires, too. A client, and an agent whose
+    /// A revoked lease can't be renewed any more. Its holder is notified ([`LossReason::Revoked`]), and the name stays held until the
+    /// holder releases or drops the lease, or until it expires. A client, and an agent whose
     /// acquire has not returned yet, may learn of the revocation only from the next renewal.
     ///
     /// **A holder with a watchdog is killed,** unless it gives the lease up in time.

@@ -100,12 +100,11 @@ pub(super) type HeartbeatRecorder = Box<dyn Fn(Token) -> super::Result<()> + Sen
 /// | lease | at a shutdown |
 /// | --- | --- |
 /// | with [`LeaseRequest::grace_period`] | is [recalled](Lease::recalled), and stays valid until the work drops or releases it; after the grace period, it is left to expire |
-/// | after [`Lease::leave_to_expire`], or lost with a [lock delay](LeaseRequest::lock_delay) | is left to expire |
-/// | with [`LeaseRequest::manual_release`] | is not released, and ends after its ttl or with the next start on this machine |
 /// | a [`LeaseGuard`](crate::write_leases::LeaseGuard) of `RaftLease` | is not released, and ends only after its ttl |
-/// | any other | is released at once |
+/// | any other | is lost; the shutdown waits 1 s for the program to release or drop it, and then leaves it to expire, with a warning |
 ///
-/// Work that outlasts its grace period can still overlap with the next holder.
+/// So release your leases first. A lease that is [left to expire](Lease::leave_to_expire) keeps the next holder waiting for up to its
+/// ttl, and keeps the data directory locked meanwhile. Work that outlasts the expiry can still overlap with the next holder.
 #[derive(Clone)]
 pub struct ClusterHandle {
     pub(super) context: Arc<LeaseContext>,

@@ -18,6 +18,7 @@ use bytes::Bytes;
 use futures_util::Stream;
 use tokio_util::sync::CancellationToken;
 
+pub use self::graceful::WorkResult;
 use super::{ClusterHandle, Lease, LeaseRequest, Released, Waiters, watch::Watch};
 use crate::{
     error::{AcquireError, ReadError, ReleaseError},
@@ -117,8 +118,9 @@ impl Election {
     /// Campaigns, and runs `work` while this candidate leads. When leadership is lost, it drops `work` and campaigns
     /// again. When `work` returns, it resigns and returns the result.
     ///
-    /// Hazard: dropping `work` stops no thread, and a stop of the agent or client resigns at once. For work that blocks or spawns, use
-    /// [`lead_gracefully`](Self::lead_gracefully).
+    /// Dropping `work` stops no thread. So after a revocation, a stop of the agent or client, or any other loss, the next leader waits
+    /// until the lease has expired. For a quick handover, drop this future before the stop. For work that blocks or spawns, use
+    /// [`lead_gracefully`](Self::lead_gracefully), which hands over as soon as the work has ended.
     ///
     /// Cancel-safe: dropping the future withdraws the candidate, or resigns in the background.
     ///
@@ -146,14 +148,26 @@ impl Election {
         let proposal = proposal.into();
         loop {
             let leadership = self.campaign_patiently(|| self.candidacy().metadata(proposal.clone())).await?;
-            // Dropping the work stops none of its threads.
+            // The program may drop this future after a loss that it has not seen yet.
             leadership.lease.expire_if_lost();
             match leadership.lease.guard(work(leadership.token())).await {
                 Ok(output) => {
                     self.resign(leadership).await;
                     return Ok(output);
                 }
-                Err(lost) => tracing::info!(%lost, "leadership was lost; campaigning again"),
+                Err(lost) => {
+                    // Dropping the work has stopped none of its threads.
+                    leadership.lease.leave_to_expire();
+                    if self.cluster.context.renewer.is_recalling() {
+                        tracing::warn!(
+                            "the lease on {:?} is left to expire, because lead_while can't know when the threads of its work have \
+                             ended; drop its future before you stop the agent or client, or use lead_gracefully",
+                            self.name
+                        );
+                    } else {
+                        tracing::info!(%lost, "leadership was lost; campaigning again");
+                    }
+                }
             }
         }
     }

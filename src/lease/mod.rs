@@ -72,7 +72,7 @@ pub(crate) use self::{
     answer_times::{AnswerTimes, UsualAnswers},
     attempts::{Attempts, SHORT_ATTEMPT, Waited},
     command_queue::CommandQueue,
-    renewer::{Renewer, release_at_stop},
+    renewer::Renewer,
     requester::{Answer, Requester},
     single_call::{call_once, repeat_init, slow_link_allowance, try_ask_once, try_call_once},
     state::{LeaseState, Watchdogs, check_watchdog_ttl, watchdog_timer},
@@ -80,7 +80,7 @@ pub(crate) use self::{
 pub use self::{
     acquire::LeaseRequest,
     cluster::ClusterHandle,
-    election::{Election, Leader, Leadership, Observer},
+    election::{Election, Leader, Leadership, Observer, WorkResult},
     error::{Error, Result, TransferError},
     fence::{Fence, FenceError},
     shards::{Shard, ShardError, ShardRequest, ShardWorker, WorkerInfo, shard_of},
@@ -104,6 +104,8 @@ use crate::{
 
 /// How long a caller waits for a release. After that, the release goes on in the background.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a stop, or the close of an `Access`, waits for the program to give up the leases that it has ended.
+pub(crate) const RELEASE_WAIT: Duration = Duration::from_secs(1);
 
 /// The right to a name, until its deadline. Returned by [`ClusterHandle::acquire`].
 ///
@@ -115,6 +117,9 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 /// later acquire of this process comes after that release. A lease is not `Clone`, so one owner decides when it ends. Use
 /// an `Arc` to share it between tasks. Drop or release a *lost* lease, too, as soon as its work has stopped: after an outage,
 /// the next holder then doesn't wait for another ttl.
+///
+/// Only your program, or the expiry, frees the name. A revocation and a stop of the agent or client make `check` fail, and end the
+/// renewals. The next holder starts when you release or drop the lease, or else when it has expired.
 ///
 /// No clock protects a write if the process pauses between `check` and the write. Pass the [`token`](Self::token) to
 /// the resource, and let a [`Fence`] there reject smaller ones. Send it before your first read, too. For a resource that
@@ -344,9 +349,9 @@ impl Lease {
     /// The lease ends at the first poll. Cancel-safe: after dropping the future, the release continues in the
     /// background.
     ///
-    /// For a lost lease, it returns [`Released::WasLost`], and only a revoked lease waits for the cluster. Any other loss may be due
-    /// to an outage, so that release is repeated in the background while the agent or client runs. It counts as a failed run of a
-    /// job. Nothing is sent for a lost lease with a [lock delay](LeaseRequest::lock_delay), after
+    /// For a lost lease, it returns [`Released::WasLost`], and waits for the cluster only after a revocation or during a stop. Any other
+    /// loss may be due to an outage, so that release is repeated in the background while the agent or client runs. It counts as
+    /// a failed run of a job. Nothing is sent for a lost lease with a [lock delay](LeaseRequest::lock_delay), after
     /// [`leave_to_expire`](Self::leave_to_expire), or after [`LossReason::ClusterLost`].
     ///
     /// # Errors
@@ -446,21 +451,23 @@ impl Lease {
         }
         self.exit_code.store(exit_code.unwrap_or(0), Ordering::Release);
 
-        // The renewer ends a lease before it forgets it: when the cluster has ended it, or the library has released it.
+        // The renewer ends a lease before it forgets it: when the cluster has ended it, or a stop has left it to expire.
         let policy = self.context.renewer.policy(&self.grant.id)?.release;
 
         // A lease that stays in the cluster doesn't count as released in the metrics.
-        let mut reply = None;
-        if release_rule::decide(policy, trigger, Standing::Valid, self.state.is_armed()) != Release::No {
-            // Before the request is sent. After that, another agent may hold the name (rule L1).
-            let was_valid = self.state.end(LossReason::Released);
-            // A run that lost its lease has failed, so it gets no exit code.
-            reply = if was_valid {
-                Some(self.request_release(exit_code))
-            } else {
-                self.release_after_end(policy, trigger)
-            };
+        if release_rule::decide(policy, trigger, Standing::Valid, self.state.is_armed()) == Release::No {
+            self.context.renewer.forget_unreleased(&self.grant.id);
+            return None;
         }
+
+        // Before the request is sent. After that, another agent may hold the name (rule L1).
+        let was_valid = self.state.end(LossReason::Released);
+        // A run that lost its lease has failed, so it gets no exit code.
+        let reply = if was_valid {
+            Some(self.request_release(exit_code))
+        } else {
+            self.release_after_end(policy, trigger)
+        };
 
         // After the request, so that a stop which waits for the removal finds the release.
         self.context.renewer.remove(&self.grant.id);
@@ -473,6 +480,11 @@ impl Lease {
         match release_rule::decide(policy, trigger, standing, self.state.is_armed()) {
             Release::No => None,
             Release::Awaited => Some(self.request_release(None)),
+            // A stop ends the tasks in the background, and waits only for ordinary releases.
+            Release::InBackground if self.context.renewer.is_recalling() => {
+                drop(self.request_release(None));
+                None
+            }
             Release::InBackground => {
                 self.context.repeat_in_background(Call::release(self.grant.id, None));
                 None
@@ -480,8 +492,9 @@ impl Lease {
         }
     }
 
-    fn is_revoked(&self) -> bool {
-        Standing::of(self.state.check().err().as_ref()) == Standing::Revoked
+    /// Whether a revocation or a stop has ended it.
+    fn is_withdrawn(&self) -> bool {
+        Standing::of(self.state.check().err().as_ref()) == Standing::Withdrawn
     }
 
     fn request_release(&self, exit_code: Option<i32>) -> Reply {
@@ -493,10 +506,12 @@ impl Lease {
         let release = Command::Release(release, exit_code);
 
         // A holder that knows of its revocation leaves the choice of the next holder to the operator.
+        let is_revoked = matches!(
+            self.state.peek_end(),
+            Some(LossReason::Revoked { .. } | LossReason::Transferred { .. })
+        );
         match self.preferred_successor() {
-            Some(successor) if Standing::of(self.state.peek_end().as_ref()) == Standing::Valid => {
-                self.release_after_transfer(successor, release)
-            }
+            Some(successor) if !is_revoked => self.release_after_transfer(successor, release),
             _ => self.context.queue.push(release, RELEASE_TIMEOUT).0,
         }
     }

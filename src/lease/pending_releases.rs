@@ -1,7 +1,8 @@
 //! [`PendingReleases`]: the names that this process is releasing.
 //!
 //! A dropped lease is released in the background. A `try_acquire` right after the drop could overtake the release, and
-//! would find the name held by its own process. So it waits until the releases that began before it have ended.
+//! would find the name held by its own process. So it waits until the releases that began before it have ended. A stop
+//! waits for all of them.
 
 use std::{
     collections::BTreeMap,
@@ -39,6 +40,10 @@ impl PendingReleases {
         self.releases.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(super) fn count(&self) -> usize {
+        self.lock().len()
+    }
+
     /// Waits until the releases of this name or set that have begun have ended. Cancel-safe.
     pub(super) async fn wait(&self, name: Option<&Name>) {
         let pending: Vec<_> = {
@@ -63,7 +68,7 @@ impl PendingReleases {
 impl PendingRelease {
     pub(super) fn begin(context: &Arc<LeaseContext>, name: Option<&Name>, id: LeaseId) -> Self {
         let key = key(name, id);
-        context.pending_releases.lock().entry(key).or_default();
+        context.renewer.pending_releases.lock().entry(key).or_default();
         Self { context: context.clone(), name: name.cloned(), key }
     }
 
@@ -83,7 +88,7 @@ impl PendingRelease {
 
 impl Drop for PendingRelease {
     fn drop(&mut self) {
-        let end = self.context.pending_releases.lock().remove(&self.key);
+        let end = self.context.renewer.pending_releases.lock().remove(&self.key);
         if let Some(end) = end.flatten() {
             end.cancel();
         }

@@ -2,7 +2,7 @@
 
 use std::{future::pending, sync::atomic::Ordering};
 
-use super::{Lease, release_rule::ReleaseMode};
+use super::Lease;
 use crate::{expiry::holder::LossReason, runtime};
 
 impl Lease {
@@ -12,26 +12,11 @@ impl Lease {
         self.state.has_watchdog()
     }
 
-    /// From now on, a revocation ends the lease without releasing it. A drop or a stop still releases it. Only for the Python package.
-    #[doc(hidden)]
-    pub fn keep_if_revoked(&self) {
-        let keep = |policy: &mut super::ReleasePolicy| policy.restrict_to(ReleaseMode::KeptIfRevoked);
-        self.context.renewer.change_release_policy(&self.grant.id, keep);
-    }
-
-    /// From now on, neither a release nor a drop frees the name of this lease if it is lost, unless it was revoked. Only for parts of
-    /// leasehold that let go of a lease while the program's work may go on.
+    /// From now on, neither a release nor a drop frees the name of this lease if it is lost, unless a revocation or a stop has ended it.
+    /// Only for parts of leasehold that let go of a lease while the program's work may go on.
     #[doc(hidden)]
     pub fn expire_if_lost(&self) {
-        self.context
-            .renewer
-            .change_release_policy(&self.grant.id, |policy| policy.is_owned_by_library = true);
-    }
-
-    /// Whether a revocation leaves the release to the program.
-    pub(super) fn is_kept_if_revoked(&self) -> bool {
-        let policy = self.context.renewer.policy(&self.grant.id);
-        policy.is_some_and(|policy| policy.release.mode < ReleaseMode::Automatic)
+        self.context.renewer.expire_if_lost(&self.grant.id);
     }
 
     /// Whether to stop working. That has three causes:
@@ -62,8 +47,8 @@ impl Lease {
     }
 
     /// Ends the lease without a release, because its work may still run. [`check`](Self::check) fails from now on, with
-    /// [`LossReason::Revoked`], and the next holder gets the name when the lease has expired. Nothing releases it afterwards: no call, no
-    /// drop, and no stop of its agent or client.
+    /// [`LossReason::Revoked`], and the next holder gets the name when the lease has expired. No call and no drop releases it
+    /// afterwards, and a stop of its agent or client doesn't wait for it.
     ///
     /// An agent that finds its data directory unlocked ends the leases of its last start at once, and so does the local cluster.
     /// So after this call, the data directory stays locked until the lease expires or the process exits, also after a shutdown.

@@ -1,7 +1,23 @@
 //! Who may release a lease, and when. Pure: [`decide`] has no clock and sends nothing.
 //!
 //! A release frees the name at once. So it must come after the last work under the lease (rule L1), and only the program knows when
-//! that is. A program accepts a release by the library unless it has chosen another [`ReleaseMode`] or a watchdog.
+//! that is. For example, a thread checks its lease and begins a write of 5 s, and then an operator revokes the lease. A release by the
+//! library would let the next holder start during that write.
+//!
+//! **Invariant: only the program, or the expiry, frees a name.** A revocation or a stop ends the lease in this process, and with it the
+//! renewals. It is no [`Trigger`].
+//!
+//! Where a part of the library has the `Lease`, these acts of the program count:
+//!
+//! | holder | releases when | after a revocation, a stop or another loss |
+//! | --- | --- | --- |
+//! | `lead_while` | the work returns, or the call's future is dropped | it drops the work, which stops no thread, and the lease expires |
+//! | `lead_gracefully` | the work has returned, and all clones of the leadership are dropped | the same; after the grace period, the lease expires |
+//! | a shard worker | the `Shard` is released or dropped | the same, also after the grace period |
+//! | an `Access` | the `WriteGuard` is closed or dropped | the same, also after `Access::close`; after a grace period, the lease expires |
+//!
+//! No work runs under a worker's presence, under a shard that the program has not taken, or under a grant that no acquire has returned.
+//! So the library gives those up by itself.
 //!
 //! A lost lease needs a release, too. For example, agent a holds "db", and the cluster loses its quorum for a minute. After one ttl,
 //! a's lease is lost, and its program stops writing. But the lease is still in the table when the quorum returns, and the new leader
@@ -11,40 +27,21 @@
 
 use crate::expiry::holder::LossReason;
 
-/// Why a release is considered.
+/// What the owner of the `Lease` has done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Trigger {
-    /// The owner of the `Lease` calls a method that gives it up.
+    /// It has called a method that gives the lease up.
     Call,
-    /// The owner drops the `Lease`.
     Drop,
-    /// The agent or client stops.
-    Stop,
-    /// The agent or client learns that the lease is revoked.
-    Revocation,
-}
-
-/// The triggers that may release a lease. Each mode allows one more than the mode before it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum ReleaseMode {
-    /// Only a call. For `manual_release`, and for a `LeaseGuard`, whose user can't notice an early end.
-    Manual,
-    /// Also a drop. For a lease with a grace period, whose work may outlast a stop or a revocation.
-    ByOwner,
-    /// Also a stop. For a `with` block of Python, which handles a stop itself.
-    KeptIfRevoked,
-    /// Also a revocation.
-    Automatic,
 }
 
 /// What a request has chosen about the release of its lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ReleasePolicy {
-    pub(super) mode: ReleaseMode,
-    pub(super) has_lock_delay: bool,
-    /// Whether the owner of the `Lease` is a part of the library, such as the task of a shard. That owner lets go of a lost lease at
-    /// once, while the program's threads may still work.
-    pub(super) is_owned_by_library: bool,
+    /// Whether only a call releases it. For `manual_release`, and for a `LeaseGuard`, which outlives its `Lease`.
+    pub(super) is_manual: bool,
+    /// Whether it must expire if it is [lost](Standing::Lost): for a lock delay, and after `Lease::expire_if_lost`.
+    pub(super) expires_if_lost: bool,
 }
 
 /// The state of a lease that the cluster may still have.
@@ -52,7 +49,8 @@ pub(super) struct ReleasePolicy {
 pub(super) enum Standing {
     /// It was valid until the trigger.
     Valid,
-    Revoked,
+    /// A revocation or a stop has ended it, while its renewals were answered.
+    Withdrawn,
     /// It has ended in this process for another reason, usually because no renewal was answered.
     Lost,
     /// Its cluster is gone. Its lease id means nothing to the next cluster.
@@ -62,23 +60,17 @@ pub(super) enum Standing {
 /// The result of [`decide`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Release {
-    /// The trigger releases nothing. The lease expires, unless a later trigger releases it.
+    /// The trigger releases nothing, and the lease expires.
     No,
-    /// The release is sent, and the call or stop waits for its answer. So does a later `try_acquire` of the name.
+    /// The release is sent, and a call or a stop waits for its answer. So does a later `try_acquire` of the name.
     Awaited,
-    /// The release is repeated in the background, and nothing waits for it. The outage that has cost the lease may last for hours.
+    /// The release is repeated in the background, and no call waits for it. The outage that has cost the lease may last for hours.
     InBackground,
 }
 
 impl ReleasePolicy {
     /// That of a request without options.
-    pub(super) const DEFAULT: Self =
-        Self { mode: ReleaseMode::Automatic, has_lock_delay: false, is_owned_by_library: false };
-
-    /// Allows at most the triggers of this mode.
-    pub(super) fn restrict_to(&mut self, mode: ReleaseMode) {
-        self.mode = self.mode.min(mode);
-    }
+    pub(super) const DEFAULT: Self = Self { is_manual: false, expires_if_lost: false };
 }
 
 impl Standing {
@@ -86,7 +78,8 @@ impl Standing {
     pub(super) fn of(end: Option<&LossReason>) -> Self {
         match end {
             None | Some(LossReason::Released | LossReason::AccessClosed) => Self::Valid,
-            Some(LossReason::Revoked { .. } | LossReason::Transferred { .. }) => Self::Revoked,
+            Some(LossReason::Revoked { .. } | LossReason::Transferred { .. }) => Self::Withdrawn,
+            Some(LossReason::AgentStopped | LossReason::ClientClosed) => Self::Withdrawn,
             Some(LossReason::ClusterLost) => Self::ClusterLost,
             Some(_) => Self::Lost,
         }
@@ -100,27 +93,16 @@ pub(super) fn decide(policy: ReleasePolicy, trigger: Trigger, standing: Standing
         return Release::No;
     }
 
-    let mode_min = match trigger {
-        Trigger::Call => ReleaseMode::Manual,
-        Trigger::Drop => ReleaseMode::ByOwner,
-        Trigger::Stop => ReleaseMode::KeptIfRevoked,
-        Trigger::Revocation => ReleaseMode::Automatic,
-    };
-    if policy.mode < mode_min {
+    if policy.is_manual && trigger == Trigger::Drop {
         return Release::No;
     }
 
     match standing {
-        Standing::Valid | Standing::Revoked => Release::Awaited,
+        Standing::Valid | Standing::Withdrawn => Release::Awaited,
         Standing::ClusterLost => Release::No,
 
         // The holder was cut off, so its requests may still be under way. Only an expiry starts the delay that protects against them.
-        Standing::Lost if policy.has_lock_delay => Release::No,
-
-        // A stop ends the tasks in the background.
-        Standing::Lost if trigger == Trigger::Stop => Release::Awaited,
-
-        Standing::Lost if policy.is_owned_by_library => Release::No,
+        Standing::Lost if policy.expires_if_lost => Release::No,
         Standing::Lost => Release::InBackground,
     }
 }
@@ -129,44 +111,34 @@ pub(super) fn decide(policy: ReleasePolicy, trigger: Trigger, standing: Standing
 mod tests {
     use super::{
         Release::{Awaited, InBackground, No},
-        ReleaseMode::{Automatic, ByOwner, KeptIfRevoked, Manual},
-        Standing::{ClusterLost, Lost, Revoked, Valid},
+        Standing::{ClusterLost, Lost, Valid, Withdrawn},
         *,
     };
 
-    const TRIGGERS: [Trigger; 4] = [Trigger::Call, Trigger::Drop, Trigger::Stop, Trigger::Revocation];
-
     #[test]
     fn table_says_which_trigger_releases_which_lease() {
-        let plain = |mode| ReleasePolicy { mode, ..ReleasePolicy::DEFAULT };
-        let delayed = ReleasePolicy { has_lock_delay: true, ..ReleasePolicy::DEFAULT };
-        let of_library = ReleasePolicy { is_owned_by_library: true, ..ReleasePolicy::DEFAULT };
+        let plain = ReleasePolicy::DEFAULT;
+        let manual = ReleasePolicy { is_manual: true, ..plain };
+        let delayed = ReleasePolicy { expires_if_lost: true, ..plain };
 
-        // The columns are a call, a drop, a stop and a revocation.
+        // The columns are a call and a drop.
         for (policy, standing, expected) in [
-            (plain(Automatic), Valid, [Awaited, Awaited, Awaited, Awaited]),
-            (plain(KeptIfRevoked), Valid, [Awaited, Awaited, Awaited, No]),
-            (plain(ByOwner), Valid, [Awaited, Awaited, No, No]),
-            (plain(Manual), Valid, [Awaited, No, No, No]),
-            (delayed, Valid, [Awaited, Awaited, Awaited, Awaited]),
-            (of_library, Valid, [Awaited, Awaited, Awaited, Awaited]),
-            (plain(Automatic), Revoked, [Awaited, Awaited, Awaited, Awaited]),
-            (plain(KeptIfRevoked), Revoked, [Awaited, Awaited, Awaited, No]),
-            (plain(ByOwner), Revoked, [Awaited, Awaited, No, No]),
-            (plain(Manual), Revoked, [Awaited, No, No, No]),
-            (delayed, Revoked, [Awaited, Awaited, Awaited, Awaited]),
-            (of_library, Revoked, [Awaited, Awaited, Awaited, Awaited]),
-            (plain(Automatic), Lost, [InBackground, InBackground, Awaited, InBackground]),
-            (plain(KeptIfRevoked), Lost, [InBackground, InBackground, Awaited, No]),
-            (plain(ByOwner), Lost, [InBackground, InBackground, No, No]),
-            (plain(Manual), Lost, [InBackground, No, No, No]),
-            (delayed, Lost, [No, No, No, No]),
-            (of_library, Lost, [No, No, Awaited, No]),
-            (plain(Automatic), ClusterLost, [No, No, No, No]),
+            (plain, Valid, [Awaited, Awaited]),
+            (manual, Valid, [Awaited, No]),
+            (delayed, Valid, [Awaited, Awaited]),
+            (plain, Withdrawn, [Awaited, Awaited]),
+            (manual, Withdrawn, [Awaited, No]),
+            (delayed, Withdrawn, [Awaited, Awaited]),
+            (plain, Lost, [InBackground, InBackground]),
+            (manual, Lost, [InBackground, No]),
+            (delayed, Lost, [No, No]),
+            (plain, ClusterLost, [No, No]),
         ] {
-            let decisions = |is_armed| TRIGGERS.map(|trigger| decide(policy, trigger, standing, is_armed));
+            let decisions = |is_armed| {
+                [Trigger::Call, Trigger::Drop].map(|trigger| decide(policy, trigger, standing, is_armed))
+            };
             assert_eq!(decisions(false), expected, "{policy:?}, {standing:?}");
-            assert_eq!(decisions(true), [No; 4], "armed: {policy:?}, {standing:?}");
+            assert_eq!(decisions(true), [No; 2], "armed: {policy:?}, {standing:?}");
         }
     }
 }

@@ -34,7 +34,6 @@ use std::{
 
 use tokio::sync::Notify;
 
-pub(crate) use self::stop::release_at_stop;
 pub(super) use self::waiters::WaiterHandle;
 use self::{
     losses::Losses,
@@ -42,7 +41,8 @@ use self::{
     waiters::WaiterEntry,
 };
 use super::{
-    release_rule::{self, Release, ReleaseMode, ReleasePolicy, Standing, Trigger},
+    pending_releases::PendingReleases,
+    release_rule::ReleasePolicy,
     renewal_schedule::{DueRenewals, RenewalSchedule},
     requester::Requester,
     state::LeaseState,
@@ -70,6 +70,7 @@ pub(crate) struct Renewer {
     is_recalling: watch::Sender<bool>,
     /// The lock of the data directory, or those of the local cluster.
     file_lock: Mutex<Weak<KeptLock>>,
+    pub(super) pending_releases: PendingReleases,
 }
 
 #[derive(Default)]
@@ -84,8 +85,6 @@ struct RenewerState {
     last_transfer: u64,
     /// When the task wakes by itself. Renewals that are due later don't have to wake it.
     wakes_at: Moment,
-    /// Revoked leases to release, with their ttls. Then the next waiter gets the name at once.
-    to_release: Vec<(LeaseId, Duration)>,
     /// The agent or client stops, and accepts no new lease.
     is_stopped: bool,
     /// The longest ttl of all entries since the last [`Renewer::end_all`].
@@ -109,8 +108,14 @@ enum NextRenewal {
 }
 
 enum Subject {
-    /// Dropping the lease ends its renewals, because the reference is weak. `unreported` is its name, while a loss needs a warning.
-    Lease { state: Weak<LeaseState>, policy: RenewalPolicy, has_watchdog: bool, unreported: Option<Name> },
+    /// Dropping the lease ends its renewals, because the reference is weak. It is unreported while a loss needs a warning.
+    Lease {
+        state: Weak<LeaseState>,
+        name: Name,
+        policy: RenewalPolicy,
+        has_watchdog: bool,
+        is_unreported: bool,
+    },
     /// Boxed because there are far fewer waiters than leases.
     Waiter(Box<WaiterEntry>),
 }
@@ -139,7 +144,6 @@ impl RenewalPolicy {
     pub(super) fn set_grace_period(&mut self, span: Duration) {
         self.has_grace_period = true;
         self.grace_ms = u32::try_from(ceil_ms(span)).unwrap_or(u32::MAX);
-        self.release.restrict_to(ReleaseMode::ByOwner);
     }
 }
 
@@ -231,19 +235,6 @@ impl RenewalEntry {
         }
     }
 
-    /// Whether the renewer may release the lease by itself. No work runs under a waiter, so that may always be released.
-    fn may_release(&self, trigger: Trigger, standing: Standing) -> bool {
-        let Subject::Lease { state, policy, .. } = &self.subject else { return true };
-        let is_armed = state.upgrade().is_some_and(|state| state.is_armed());
-        injected!(ReleasedUnderWatchdog => let is_armed = false);
-        release_rule::decide(policy.release, trigger, standing, is_armed) != Release::No
-    }
-
-    fn standing(&self) -> Standing {
-        let Subject::Lease { state, .. } = &self.subject else { return Standing::Valid };
-        Standing::of(state.upgrade().and_then(|state| state.peek_end()).as_ref())
-    }
-
     fn policy(&self) -> Option<RenewalPolicy> {
         match self.subject {
             Subject::Lease { policy, .. } => Some(policy),
@@ -255,10 +246,11 @@ impl RenewalEntry {
         matches!(self.subject, Subject::Lease { has_watchdog: true, .. })
     }
 
-    fn lease_with_grace_period(&self) -> Option<Arc<LeaseState>> {
+    /// `None` for a waiter.
+    fn lease(&self) -> Option<(&Name, Arc<LeaseState>)> {
         match &self.subject {
-            Subject::Lease { state, policy, .. } if policy.has_grace_period => state.upgrade(),
-            Subject::Lease { .. } | Subject::Waiter(_) => None,
+            Subject::Lease { state, name, .. } => Some((name, state.upgrade()?)),
+            Subject::Waiter(_) => None,
         }
     }
 }
@@ -298,8 +290,16 @@ impl Renewer {
     pub(crate) fn new(clock: Arc<dyn Clock>, host: Host) -> Arc<Self> {
         #[cfg(feature = "metrics")]
         crate::metrics::register_counters();
-        let (state, wake, file_lock) = Default::default();
-        Arc::new(Self { clock, host, state, wake, is_recalling: watch::Sender::new(false), file_lock })
+        let (state, wake, file_lock, pending_releases) = Default::default();
+        Arc::new(Self {
+            clock,
+            host,
+            state,
+            wake,
+            is_recalling: watch::Sender::new(false),
+            file_lock,
+            pending_releases,
+        })
     }
 
     fn lock(&self) -> MutexGuard<'_, RenewerState> {
@@ -326,8 +326,14 @@ impl Renewer {
         if is_accepted {
             // A lease without automatic renewals is meant to expire, so its end needs no warning. With a watchdog it
             // needs one, because that end may kill the process.
-            let unreported = if policy.auto_renew || has_watchdog { Some(name.clone()) } else { None };
-            let lease = Subject::Lease { state: Arc::downgrade(lease), policy, has_watchdog, unreported };
+            let is_unreported = policy.auto_renew || has_watchdog;
+            let lease = Subject::Lease {
+                state: Arc::downgrade(lease),
+                name: name.clone(),
+                policy,
+                has_watchdog,
+                is_unreported,
+            };
             self.insert(state, id, lease);
         }
         is_accepted
@@ -383,11 +389,11 @@ impl Renewer {
         self.lock().entries.get(id)?.policy()
     }
 
-    pub(super) fn change_release_policy(&self, id: &LeaseId, change: impl FnOnce(&mut ReleasePolicy)) {
+    pub(super) fn expire_if_lost(&self, id: &LeaseId) {
         if let Some(RenewalEntry { subject: Subject::Lease { policy, .. }, .. }) =
             self.lock().entries.get_mut(id)
         {
-            change(&mut policy.release);
+            policy.release.expires_if_lost = true;
         }
     }
 
@@ -398,7 +404,7 @@ impl Renewer {
         state.last_transfer
     }
 
-    /// Releases revoked leases and sends the renewals that are due. Runs until it is dropped.
+    /// Sends the renewals that are due. Runs until it is dropped.
     pub(crate) async fn run(self: Arc<Self>, requester: Arc<dyn Requester>) {
         runtime::select2(self.renew(requester), self.log_losses()).await;
     }
@@ -406,7 +412,8 @@ impl Renewer {
     async fn renew(self: &Arc<Self>, requester: Arc<dyn Requester>) {
         loop {
             self.pause_while_host_hangs().await;
-            self.release_revoked(&requester);
+            injected!(ReleasedUnderWork => self.release_withdrawn(&requester, |_| true));
+            injected!(ReleasedUnderWatchdog => self.release_withdrawn(&requester, LeaseState::is_armed));
 
             let now = self.clock.now();
             let Some((message, due)) = self.take_due(now) else {
@@ -421,13 +428,21 @@ impl Renewer {
         }
     }
 
-    fn release_revoked(&self, requester: &Arc<dyn Requester>) {
-        for (lease_id, ttl) in std::mem::take(&mut self.lock().to_release) {
-            let sender = requester.clone();
-            requester.spawn(Box::pin(async move {
-                // After its ttl, the lease has expired anyway.
-                Call::release(lease_id, None).send(&*sender, ttl).await;
-            }));
+    /// For injected bugs: releases the chosen leases that a revocation or a stop has ended.
+    #[cfg(feature = "chaos")]
+    fn release_withdrawn(&self, requester: &Arc<dyn Requester>, is_chosen: impl Fn(&LeaseState) -> bool) {
+        use super::release_rule::Standing;
+
+        let mut state = self.lock();
+        for id in state.ids() {
+            let Some((_, lease)) = state.entries.get(&id).and_then(RenewalEntry::lease) else { continue };
+            if Standing::of(lease.peek_end().as_ref()) == Standing::Withdrawn && is_chosen(&lease) {
+                state.remove(&id);
+                let sender = requester.clone();
+                requester.spawn(Box::pin(async move {
+                    drop(Call::release(id, None).send(&*sender, lease.ttl()).await)
+                }));
+            }
         }
     }
 
@@ -551,7 +566,7 @@ impl Renewer {
                     }
                 }
                 RenewResult::Rejected(RenewRejection::Revoked(revocation)) => {
-                    state.handle_revocation(id, &revocation);
+                    state.end(id, (&revocation).into());
                 }
                 // At a leader of release 0.1.7 or earlier, a waiter that was being expired may have got a valid lease since.
                 RenewResult::Rejected(RenewRejection::Expiring | RenewRejection::Unknown)

@@ -201,6 +201,8 @@ mod switch {
         GrantRestartsDeadline,
         /// A waiter loses half a ttl with its grant.
         GrantShortensDeadline,
+        /// A revocation or a stop releases a lease that the program still has.
+        ReleasedUnderWork,
     }
 
     thread_local! {

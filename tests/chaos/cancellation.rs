@@ -98,7 +98,11 @@ fn stop_during_acquire(is_client: bool, after: Duration) {
             LinkConditions { delay: (100 * MS, 100 * MS), slow: 0.0, ..LinkConditions::default() };
         sim.nemesis(NemesisOp::LinkConditions(conditions));
         let request = if is_client { client.lease("x") } else { agent.lease("x") };
-        let _acquire = sim.spawn_on(follower, request.ttl(3 * S).acquire());
+        let _acquire = sim.spawn_on(follower, async move {
+            if let Ok(lease) = request.ttl(3 * S).acquire().await {
+                lease.lost().await;
+            }
+        });
         let release = async {
             sim.sleep(S).await;
             held.release().await.unwrap();

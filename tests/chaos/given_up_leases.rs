@@ -187,8 +187,9 @@ fn stop_without_a_quorum_warns_that_its_leases_expire() {
         let script = async |sim: Sim| {
             let agent = sim.ready(0).await;
             let client = sim.client(3, "writer").connect().await.unwrap();
-            let _leases = [agent.acquire("a").await.unwrap(), client.acquire("b").await.unwrap()];
+            let leases = [agent.acquire("a").await.unwrap(), client.acquire("b").await.unwrap()];
             begin_outage(&sim);
+            drop(leases);
             if is_client {
                 client.close().await
             } else {

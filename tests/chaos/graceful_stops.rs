@@ -118,7 +118,8 @@ fn stop_waits_for_the_thread_of_a_dropped_future_also_if_it_is_dropped_itself() 
 fn lease_of_work_that_outlasts_the_grace_period_is_left_to_expire() {
     with_agent_and_client(async |program| {
         let (election, kept) = (program.cluster.election("job").unwrap(), Cell::new(None));
-        let _plain = program.cluster.acquire("plain").await.unwrap();
+        let plain = program.cluster.acquire("plain").await.unwrap();
+        drop(program.sim.spawn_on(program.machine, async move { plain.lost().await }));
         let lead = election.lead_gracefully("", GRACE, |leadership| {
             kept.set(Some(leadership));
             pending::<()>()
@@ -166,7 +167,6 @@ fn revoked_leader_hands_over_after_its_work_and_campaigns_again() {
                     program.sim.sleep(2 * S).await;
                     ended.set(Some(program.sim.now()));
                 }
-                term
             }
         });
         let operator = async {
@@ -174,8 +174,8 @@ fn revoked_leader_hands_over_after_its_work_and_campaigns_again() {
             program.other.revoke("job", "a test").await.unwrap();
             program.next_grant("job").await
         };
-        let (term, granted) = join(lead, operator).await;
-        assert_eq!(term.unwrap(), 1);
+        let (led, granted) = join(lead, operator).await;
+        assert_eq!((led.unwrap(), terms.get()), ((), 2));
         let ended = ended.get().unwrap();
         assert!((ended..ended + S).contains(&granted));
     });

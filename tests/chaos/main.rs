@@ -76,6 +76,7 @@ mod given_up_leases;
 mod graceful_stops;
 mod guarded_work;
 mod injected_bugs;
+mod kept_leases;
 mod lasting;
 mod leadership;
 mod linearizability;

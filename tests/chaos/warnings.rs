@@ -2,7 +2,7 @@
 
 use std::future::pending;
 
-use futures_util::future::{join_all, select};
+use futures_util::future::{join, join_all, select};
 use leasehold::{
     Client,
     chaos::{NemesisOp, Sim},
@@ -92,11 +92,15 @@ fn ends_that_the_holder_has_asked_for_warn_of_nothing() {
         client.acquire("released").await.unwrap().release().await.unwrap();
         client.acquire("left").await.unwrap().leave_to_expire();
         drop(client.acquire("dropped").await.unwrap());
-        let _held = client.acquire("held").await.unwrap();
-        let _guard = access(client, "db").write().await.unwrap();
+        let held = client.acquire("held").await.unwrap();
+        let guard = access(client, "db").write().await.unwrap();
 
         sim.sleep(15 * S).await;
-        client.close().await;
+        let work = async move {
+            held.lost().await;
+            drop(guard);
+        };
+        join(client.close(), work).await;
         sim.sleep(15 * S).await;
         log.assert_warnings(&[]);
     });

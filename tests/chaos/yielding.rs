@@ -146,7 +146,7 @@ fn leader_hands_over_after_its_last_clone_and_campaigns_again() {
         let work = async |leadership: Arc<Leadership>| {
             *terms.borrow_mut() += 1;
             if *terms.borrow() == 2 {
-                return leadership.lease().ttl();
+                return assert_eq!(leadership.lease().ttl(), 3 * S);
             }
             leadership.recalled().await;
 
@@ -156,7 +156,6 @@ fn leader_hands_over_after_its_last_clone_and_campaigns_again() {
                 task_sim.sleep(5 * S).await;
                 assert!(leadership.is_leader());
             }));
-            Duration::ZERO
         };
         let other = async {
             sim.sleep(2 * S).await;
@@ -167,7 +166,7 @@ fn leader_hands_over_after_its_last_clone_and_campaigns_again() {
         };
 
         let (result, ()) = futures_util::join!(election.lead_gracefully("", 100 * MS, &work), other);
-        assert_eq!(result.unwrap(), 3 * S);
+        assert_eq!((result.unwrap(), *terms.borrow()), ((), 2));
         assert!(sim.has_process(0));
     };
     Sim::builder().run(script).unwrap();

@@ -105,9 +105,8 @@ async fn check_acquire_renew_and_release(cluster: Cluster) {
     let second = waiting.await.unwrap().unwrap();
     assert!(second.token() > first);
 
-    // Closing a client releases its leases: the next request doesn't wait for the ttl of 60 s.
-    other.close().await;
-    let lost = second.check().unwrap_err();
+    // A closing client sends the release of a lease that is dropped meanwhile: the next request doesn't wait for the ttl of 60 s.
+    let ((), lost) = tokio::join!(other.close(), async move { second.lost().await });
     assert_eq!(lost.reason, LossReason::ClientClosed);
     let third = one.lease("x").wait_at_most(TIMEOUT / 2).acquire().await.unwrap();
     third.release().await.unwrap();

@@ -16,7 +16,7 @@ use crate::{
     call::Call,
     errors::rejected,
     http::HttpPorts,
-    lease::{InUse, Lease},
+    lease::{Lease, release_at_close},
     permit_waits::PermitWaits,
     process::{Process, lock, pause_at_exit},
 };
@@ -62,16 +62,16 @@ pub(crate) fn begin_close_all(py: Python<'_>) -> PyResult<()> {
     Ok(())
 }
 
-/// Closes the marked agents and clients, at the same time.
+/// Releases these leases, and closes the marked agents and clients, at the same time.
 #[pyfunction]
-pub(crate) fn close_all(py: Python<'_>, in_use: Vec<Bound<'_, Lease>>) -> PyResult<Call> {
+pub(crate) fn close_all(py: Python<'_>, to_release: Vec<Bound<'_, Lease>>) -> PyResult<Call> {
     let process = Process::current(py)?;
     let marked = ..process.connections.closing_below.load(Ordering::Acquire);
     let open: Vec<_> =
         lock(&process.connections.open).range(marked).map(|(_, inner)| inner.clone()).collect();
-    let in_use = InUse::stop(&in_use);
+    let release = release_at_close(&to_release);
     Call::start_to_finish(py, async move {
-        in_use.wait_or_leave_to_expire().await;
+        release();
         let closing: Vec<_> =
             open.into_iter().map(|inner| process.runtime.spawn(async move { inner.close().await })).collect();
         for task in closing {

@@ -17,7 +17,7 @@ use crate::{
     call::Call,
     connection::{AgentOrClient, Connection},
     errors::{Failure, inherited},
-    lease::{InUse, Lease},
+    lease::{Lease, release_at_close},
     names::Names,
     own_leases::{OwnLeases, end_of_lookup},
     process::{Process, ProcessBound},
@@ -336,12 +336,13 @@ impl Handle {
         Ok(())
     }
 
-    /// Makes an agent leave the cluster for good.
-    fn leave(&self, py: Python<'_>, in_use: Vec<Bound<'_, Lease>>) -> PyResult<Call> {
-        let (connection, in_use) = (self.connection()?, InUse::stop(&in_use));
+    /// Releases these leases, and makes an agent leave the cluster for good.
+    fn leave(&self, py: Python<'_>, to_release: Vec<Bound<'_, Lease>>) -> PyResult<Call> {
+        let connection = self.connection()?;
+        let has_ended_work = !to_release.is_empty();
+        let release = release_at_close(&to_release);
         Call::start_to_finish(py, async move {
-            let has_ended_work = !in_use.is_empty();
-            in_use.wait_or_leave_to_expire().await;
+            release();
             let Some(agent) = connection.agent() else { return Ok(()) };
             agent.leave().await.map_err(|error| {
                 // An agent that could not leave goes on.
@@ -351,11 +352,12 @@ impl Handle {
         })
     }
 
-    /// Stops the agent or client, and releases its leases, except those that stay in use.
-    fn close(&self, py: Python<'_>, in_use: Vec<Bound<'_, Lease>>) -> PyResult<Call> {
-        let (connection, in_use) = (self.connection()?, InUse::stop(&in_use));
+    /// Releases these leases, and stops the agent or client.
+    fn close(&self, py: Python<'_>, to_release: Vec<Bound<'_, Lease>>) -> PyResult<Call> {
+        let connection = self.connection()?;
+        let release = release_at_close(&to_release);
         Call::start_to_finish(py, async move {
-            in_use.wait_or_leave_to_expire().await;
+            release();
             connection.close().await;
             Ok::<_, leasehold::Error>(())
         })

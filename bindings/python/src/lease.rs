@@ -1,7 +1,7 @@
 //! [`Lease`]: a lease that Python holds.
 //!
-//! When its agent or client is closed while other threads use it, the lease is *stopped*: for Python it is lost, but the
-//! library still holds it. So the work learns that it must end, and no other process can begin. See [`InUse`].
+//! A close of its agent or client releases it only if that close counts as the program's release: see [`release_at_close`].
+//! Before the library has ended it, a close can *stop* it: then it is lost for Python.
 
 use std::{
     future::poll_fn,
@@ -11,8 +11,7 @@ use std::{
         Arc, Mutex,
         atomic::{AtomicBool, Ordering},
     },
-    task::Poll,
-    time::Duration,
+    task::{Context, Poll, Waker},
 };
 
 use leasehold::{
@@ -31,8 +30,6 @@ use crate::{
     waiter_tests::WaiterTests,
 };
 
-/// How long a close waits for the work under stopped leases.
-const GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// The exit code of work that has failed.
 pub(crate) const FAILED: i32 = 1;
 
@@ -80,14 +77,8 @@ struct Shared {
     transfer: tokio::sync::Mutex<()>,
     /// Whether the holder has released or transferred the lease, even if it was lost before.
     is_given_up: AtomicBool,
-    /// Whether a `with` block has begun. Then a revocation doesn't release the lease.
-    has_block: AtomicBool,
-    /// Whether the log has said that a close leaves it to expire.
-    is_left_to_expire: AtomicBool,
     /// Set when the lease is stopped.
     stopped: SetOnce<()>,
-    /// Set when its release has ended.
-    released: SetOnce<()>,
     /// The shard that the lease is for. Dropping it releases the lease.
     shard: Option<Shard>,
     /// `None` unless a function of Python chooses the waiters to yield to.
@@ -114,36 +105,20 @@ impl Shared {
         Ok(self.lease().check()?)
     }
 
-    /// Whether the lease is revoked, and keeps its name for a block that still runs.
-    fn is_revoked_in_block(&self) -> bool {
-        let Err(lost) = self.lease().check() else { return false };
-        matches!(lost.reason, LossReason::Revoked { .. } | LossReason::Transferred { .. })
-            && self.has_block.load(Ordering::Acquire)
-            && !self.is_given_up.load(Ordering::Acquire)
-    }
-
-    /// Returns whether the lease still keeps the next holder waiting. If it has ended before, that reason stays.
+    /// Returns whether the lease was valid. If it has ended before, that reason stays.
     fn stop(&self) -> bool {
         let is_valid = self.lease().check().is_ok();
         if is_valid {
             let _was_stopped = self.stopped.set(());
         }
-        is_valid || self.is_revoked_in_block()
+        is_valid
     }
 
+    /// Keeps the name for work that a close may have missed, and says why the next holder has to wait.
     fn leave_to_expire_if_closing(&self, cause: &str) {
         if self.connection.is_closing() && self.stop() {
-            self.leave_to_expire(cause);
-        }
-    }
-
-    /// Keeps the name for work that may outlast a close, and says why the next holder has to wait.
-    fn leave_to_expire(&self, cause: &str) {
-        let lease = self.lease();
-        let keeps_name = lease.check().is_ok() || self.is_revoked_in_block();
-        lease.leave_to_expire();
-
-        if keeps_name && !self.is_left_to_expire.swap(true, Ordering::AcqRel) {
+            let lease = self.lease();
+            lease.leave_to_expire();
             tracing::warn!(
                 target: "leasehold",
                 "the lease on {:?} is left to expire, because {cause}, so the next holder waits for up to {:?}; end the work \
@@ -182,34 +157,20 @@ impl Shared {
     }
 }
 
-/// The stopped leases of a close.
-pub(crate) struct InUse(Vec<Arc<Shared>>);
-
-impl InUse {
-    /// Stops the leases. A forked child leaves those of its parent alone.
-    pub(crate) fn stop(leases: &[Bound<'_, Lease>]) -> Self {
-        let own = leases.iter().filter_map(|lease| lease.get().shared.get().ok());
-        Self(own.filter(|shared| shared.stop()).cloned().collect())
+/// Stops the leases whose only user closes their agent or client. The returned function begins their releases, as those of failed
+/// work. Call it on the runtime, before the library's stop. A forked child leaves the leases of its parent alone.
+pub(crate) fn release_at_close(leases: &[Bound<'_, Lease>]) -> impl FnOnce() + Send + use<> {
+    let own: Vec<_> = leases.iter().filter_map(|lease| lease.get().shared.get().ok().cloned()).collect();
+    for shared in &own {
+        shared.stop();
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    /// Waits until Python has released them, at most for the grace period. Leaves the others to expire.
-    pub(crate) async fn wait_or_leave_to_expire(self) {
-        #[expect(clippy::disallowed_methods, reason = "an expiry is always safe")]
-        let _too_late = tokio::time::timeout(GRACE_PERIOD, async {
-            for shared in &self.0 {
-                shared.released.wait().await;
-            }
-        })
-        .await;
-
-        let cause = format!(
-            "another thread or task has used it, and has not released it within {GRACE_PERIOD:?} of the close"
-        );
-        self.0.iter().for_each(|shared| shared.leave_to_expire(&cause));
+    move || {
+        for shared in own {
+            // The first poll queues the release, so all of them go in batches. The stop waits for the answers.
+            let lease = shared.lease();
+            let _ = pin!(lease.release_with_exit_code(FAILED)).poll(&mut Context::from_waker(Waker::noop()));
+        }
     }
 }
 
@@ -246,10 +207,7 @@ impl Lease {
                 lease: Mutex::new(lease),
                 transfer: tokio::sync::Mutex::default(),
                 is_given_up: AtomicBool::new(false),
-                has_block: AtomicBool::new(false),
-                is_left_to_expire: AtomicBool::new(false),
                 stopped: SetOnce::new(),
-                released: SetOnce::new(),
                 shard,
                 waiter_tests,
                 connection,
@@ -283,16 +241,6 @@ impl Lease {
             self.release(py, FAILED)?;
         }
         connection.check_open(py)
-    }
-
-    /// Leaves the release of a revoked lease to the end of the block.
-    fn begin_block(&self, py: Python<'_>) -> PyResult<()> {
-        let shared = self.shared(py)?;
-        shared.has_block.store(true, Ordering::Release);
-        shared.lease().keep_if_revoked();
-
-        // An earlier revocation may have freed the name, so the block must not begin.
-        if shared.is_revoked_in_block() { self.check(py) } else { Ok(()) }
     }
 
     /// Stops the lease if its agent or client is closing, so that each check fails. Returns whether it is closing.
@@ -426,9 +374,6 @@ impl Lease {
             match shared.lease().transfer_shared(to).await {
                 Err(TransferError::NoSuchWaiter { lease, .. }) => {
                     *lock(&shared.lease) = Arc::new(*lease);
-                    if shared.has_block.load(Ordering::Acquire) {
-                        shared.lease().keep_if_revoked();
-                    }
                     shared.leave_to_expire_if_closing(
                         "a transfer has returned it to its holder during the close",
                     );
@@ -452,7 +397,6 @@ impl Lease {
             let _transfer = shared.transfer.lock().await;
             let exit_code = if shared.stopped.initialized() && exit_code == 0 { FAILED } else { exit_code };
             let released = shared.lease().release_with_exit_code(exit_code).await;
-            let _was_released = shared.released.set(());
             shared.check_not_stopped()?;
             match (released, shared.lease().check()) {
                 // More important than a missing answer: the work was not protected until its end.

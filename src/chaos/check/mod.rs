@@ -5,7 +5,7 @@
 //! | [`l1`] | a name has one holder at a time, or as many as its mode allows |
 //! | [`l2`] | tokens increase in the order of the log, and in the order in which clients get them |
 //! | [`l3`] | every granted lease is in the log with all of its names, and reads are linearizable |
-//! | [`l4`] | no lease ends while its holder still holds it, and none expires before its ttl |
+//! | [`l4`] | no lease ends while its holder still holds it, none expires before its ttl, and only its expiry ends a lease that the program keeps |
 //! | [`l5`] | no lease is granted while another client still holds one that excludes it |
 //! | [`l6`] | waiters are granted in order and within a bound, and as soon as nothing is in their way |
 //! | [`l7`] | a lease is queued once, granted once, and never after its end |

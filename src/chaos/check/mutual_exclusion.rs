@@ -1,6 +1,9 @@
 //! Rules L1, L4 and L5: mutual exclusion, for every name that a lease covers.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use super::Violation;
 use crate::{
@@ -65,11 +68,17 @@ pub fn l1(history: &History) -> Vec<Violation> {
 
 /// No lease ends while its holder still holds it. None expires before its ttl is over, since its request was committed and
 /// since the last renewal that was acknowledged, unless the process of its holder has ended. A grant gives a waiter no new time.
+///
+/// The same time must pass before the end of a lease that the program has neither released nor dropped, also after a revocation or a
+/// stop. So no successor starts before the program has given the lease up, or it has expired.
 #[must_use]
 pub fn l4(history: &History) -> Vec<Violation> {
     if !history.keeps_drift_bound {
         return Vec::new();
     }
+    let kept = history.tenures.iter().filter(|tenure| tenure.is_fully_recorded && tenure.was_kept_to_end);
+    let kept: BTreeSet<_> = kept.map(|tenure| tenure.lease_id).collect();
+
     let mut queued = BTreeMap::new();
     let mut granted = BTreeMap::new();
     let mut found = Vec::new();
@@ -98,8 +107,12 @@ pub fn l4(history: &History) -> Vec<Violation> {
                     );
                     found.push(Violation::new("L4", at, text));
                 }
-                let Some((requested_at, ttl)) = granted.get(&id).filter(|_| *how == EndReason::Expired)
-                else {
+                let early_end = match how {
+                    EndReason::Expired => "expires",
+                    _ if kept.contains(&id) => "is taken from a program that still has it",
+                    _ => continue,
+                };
+                let Some((requested_at, ttl)) = granted.get(&id) else {
                     continue;
                 };
                 let renewed = history.calls.iter().filter(|call| {
@@ -113,7 +126,7 @@ pub fn l4(history: &History) -> Vec<Violation> {
                 // An agent that is back ends the leases of its last process.
                 if at < last + *ttl && history.end_of_requester(id).is_none_or(|end| end > at) {
                     let text = format!(
-                        "the lease on {name} with token {token} expires {:?} after its last renewal, its ttl is {ttl:?}",
+                        "the lease on {name} with token {token} {early_end} {:?} after its last renewal, its ttl is {ttl:?}",
                         at.saturating_sub(last)
                     );
                     found.push(Violation::new("L4", at, text));
@@ -297,6 +310,20 @@ mod tests {
         // The ttl is counted from the start of the renewal.
         history.calls.push(call(CallRequest::Renew(id(9)), 41 * S, 42 * S, CallResponse::Done));
         assert_eq!(l4(&history).len(), 1);
+    }
+
+    #[test]
+    fn release_of_a_lease_that_the_program_still_has_is_found() {
+        let mut history = valid_history();
+        granted(&mut history, 10, 40 * S, "b", 9);
+        ended(&mut history, 11, 43 * S, "b", 9, EndReason::Released);
+        history.tenures.push(tenure(0, "b", 9, 40 * S, 42 * S));
+        assert_eq!(l4(&history), [], "the program has given it up");
+
+        history.tenures.last_mut().unwrap().was_kept_to_end = true;
+        assert_eq!(l4(&history).len(), 1);
+        history.log.get_mut(&11).unwrap().at = 50 * S;
+        assert_eq!(l4(&history), [], "its ttl is over");
     }
 
     #[test]

@@ -51,7 +51,7 @@ impl Acquisition {
     /// Waits for this process's releases of the name, and repeats the cancellations of earlier attempts that have failed.
     pub(super) async fn finish_releases(&self, timeout: Duration) -> Result<(), RequestError> {
         let releases = async {
-            self.context.pending_releases.wait(self.plain_name()).await;
+            self.context.renewer.pending_releases.wait(self.plain_name()).await;
             if self.open_cancels.is_empty() {
                 return Ok(());
             }

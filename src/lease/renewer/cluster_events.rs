@@ -1,11 +1,9 @@
 //! What the renewer does when the cluster has revoked or ended a lease.
 
-use super::{Renewer, RenewerState};
+use super::Renewer;
 use crate::{
     expiry::holder::LossReason,
-    lease::release_rule::{Standing, Trigger},
     state_machine::{self, EndReason, Event, LeaseTable, Revocation},
-    types::LeaseId,
 };
 
 impl Renewer {
@@ -24,7 +22,8 @@ impl Renewer {
                 }
                 Event::LeftQueue { lease_id, .. } => state.end(lease_id, LossReason::RenewalRejected),
                 Event::Revoked { lease_id, revocation, .. } => {
-                    state.handle_revocation(lease_id, revocation);
+                    // The entry stays, for the program's release.
+                    state.end(lease_id, revocation.into());
                     self.wake.notify_one();
                 }
                 Event::Bootstrapped { .. }
@@ -45,20 +44,6 @@ impl Renewer {
                 state.end(id, LossReason::RenewalRejected);
             }
         }
-    }
-}
-
-impl RenewerState {
-    /// Notifies the holder of a revoked lease, and then releases the lease.
-    pub(super) fn handle_revocation(&mut self, id: &LeaseId, revocation: &Revocation) {
-        self.end(id, revocation.into());
-        let Some(entry) = self.entries.get(id) else { return };
-        if !entry.may_release(Trigger::Revocation, Standing::Revoked) {
-            return;
-        }
-        let ttl = entry.ttl();
-        self.remove(id);
-        self.to_release.push((*id, ttl));
     }
 }
 

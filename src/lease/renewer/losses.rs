@@ -74,12 +74,13 @@ impl Losses {
     /// deadline.
     ///
     /// Call this when a lease may have ended, or gets no further renewal. A second call gives no second warning,
-    /// because the first one takes the name out of `unreported`.
+    /// because the first one clears `is_unreported`.
     pub(super) fn observe(&mut self, id: &LeaseId, entry: &mut RenewalEntry) {
         if entry.has_watchdog() {
             return self.observe_watchdog(id, entry);
         }
-        let Subject::Lease { state, unreported: unreported @ Some(_), .. } = &mut entry.subject else {
+        let Subject::Lease { state, name, is_unreported: is_unreported @ true, .. } = &mut entry.subject
+        else {
             return;
         };
         let Some(state) = state.upgrade() else { return };
@@ -87,11 +88,9 @@ impl Losses {
         if let Some(reason) = state.peek_end() {
             // An agent that stops by itself logs an error of its own.
             let is_stop = matches!(reason, LossReason::AgentStopped | LossReason::ClientClosed);
-            if let Some(name) = unreported.take()
-                && !is_stop
-                && !reason.is_voluntary()
-            {
-                self.log.add((name, reason));
+            *is_unreported = false;
+            if !is_stop && !reason.is_voluntary() {
+                self.log.add((name.clone(), reason));
             }
         } else if entry.next == NextRenewal::None {
             self.watch_deadline(id, entry);
@@ -127,7 +126,7 @@ impl Losses {
     /// Has the lease observed at its present deadline, in the cases that `deadlines` lists. One failed renewal is
     /// reason enough: at the deadline, the next renewal may still wait for its answer, and cause no event.
     pub(super) fn watch_deadline(&mut self, id: &LeaseId, entry: &RenewalEntry) {
-        if let Subject::Lease { state, unreported: Some(_), .. } = &entry.subject
+        if let Subject::Lease { state, is_unreported: true, .. } = &entry.subject
             && let Some(state) = state.upgrade()
             && self.deadlines.insert((state.last_deadline(), *id))
         {

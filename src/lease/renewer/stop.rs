@@ -1,16 +1,13 @@
 //! What becomes of the leases when their agent or client stops.
 //!
-//! A stop has two steps. [`Renewer::recall_all`] *recalls* the leases with a grace period: `Lease::is_recalled` becomes
-//! true, which asks the program to finish its work and release the lease. Meanwhile all leases are renewed and stay
-//! valid, also those without a grace period. [`Renewer::end_all`] then ends the leases that are left.
+//! A stop releases no lease: only the program does (`release_rule.rs`). It has these steps:
 //!
-//! | lease | at a stop |
-//! | --- | --- |
-//! | with a grace period | is recalled first, and stays valid until it is released; after the grace period it is left to expire |
-//! | with a watchdog | is not released; its watchdog keeps the file lock |
-//! | with a manual release | is not released; it ends by its ttl, or with the next start on this machine |
-//! | lost, with a lock delay | is not released, so that the delay begins |
-//! | any other | is released |
+//! 1. [`Renewer::recall_all`] *recalls* the leases with a grace period: `Lease::is_recalled` becomes true, which asks the
+//!    program to finish its work and release the lease. Meanwhile all leases are renewed and stay valid, also those
+//!    without a grace period. After its grace period, a lease is left to expire.
+//! 2. [`Renewer::stop`] ends the other leases in this process, and cancels the acquires. It waits a moment, so that the
+//!    program can notice the end and release the leases. The rest is left to expire, with a warning.
+//! 3. The same call waits until the cluster has confirmed the releases and cancellations.
 //!
 //! A lease that is *left to expire* ends in this process, but the cluster keeps it until its ttl has run out, because
 //! its work may still run.
@@ -19,27 +16,35 @@
 //! concludes that the last process has ended, and lets the leases of that process expire at once. Say that agent a is
 //! shut down while its program still writes under "job", and a new process starts with the same directory. With a free
 //! lock, b could get "job" during that write. **So the file lock is kept until the deadline of each lease that is left
-//! to expire with a grace period** (rule L1).
+//! to expire** (rule L1).
+//!
+//! The lease of a `LeaseGuard` is meant to outlive its agent or client, and no start ends it. So it needs no wait, no
+//! warning and no lock.
 
 use std::{
-    sync::{Arc, Weak},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicUsize, Ordering},
+    },
     time::Duration,
 };
 
-use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use futures_util::{StreamExt as _, future::join, stream::FuturesUnordered};
 
 use super::{RenewalEntry, Renewer, RenewerState, Subject};
 use crate::{
     expiry::holder::LossReason,
-    lease::{LeaseState, release_rule::Trigger},
+    lease::{LeaseState, RELEASE_WAIT, pending_releases::PendingReleases},
     rpc::Call,
-    runtime::{self, KeptLock, Stopwatch, lock},
+    runtime::{self, KeptLock, Stopwatch, Tasks, lock},
     state_machine::Outcome,
-    types::LeaseId,
+    types::{LeaseId, Name},
 };
 
-/// How often a stop looks whether the recalled leases are released.
+/// How often a stop looks whether the leases are released.
 const LOOK_INTERVAL: Duration = Duration::from_millis(10);
+/// The most names in the warning of a stop.
+const LOGGED_NAMES_MAX: usize = 10;
 
 impl Renewer {
     /// Names the file lock of this agent or client.
@@ -51,23 +56,38 @@ impl Renewer {
         lock(&self.file_lock).upgrade()
     }
 
-    fn keep_lock(&self, lease: &LeaseState) {
-        let left = lease.held_until().since(self.clock.now());
+    /// How long the cluster keeps a lease that is not released.
+    fn time_to_expiry(&self, lease: &LeaseState) -> Duration {
+        lease.held_until().since(self.clock.now())
+    }
+
+    fn keep_lock(&self, id: &LeaseId, lease: &LeaseState) {
+        let left = self.time_to_expiry(lease);
         if let Some(file_lock) = self.file_lock()
             && !left.is_zero()
+            && !id.is_guard()
         {
             file_lock.keep_for(left);
         }
     }
 
+    /// Forgets a lease that its owner has dropped without a release.
+    pub(in crate::lease) fn forget_unreleased(&self, id: &LeaseId) {
+        // Locked until the end, so that a stop doesn't free the file lock in between.
+        let mut state = self.lock();
+        if let Some((_, lease)) = state.remove(id).as_ref().and_then(RenewalEntry::lease) {
+            self.keep_lock(id, &lease);
+        }
+    }
+
     /// Ends a lease in this process, and sends no release.
     pub(in crate::lease) fn leave_to_expire(&self, id: &LeaseId, lease: &LeaseState, reason: LossReason) {
-        // Locked until the end, so that a stop neither releases the lease nor frees the file lock in between.
+        // Locked until the end, so that a stop doesn't free the file lock in between.
         let mut state = self.lock();
         // In this order, because the removal would take this end for a loss.
         state.remove(id);
         lease.end(reason);
-        self.keep_lock(lease);
+        self.keep_lock(id, lease);
         drop(state);
 
         lease.warn_of_watchdog();
@@ -91,9 +111,9 @@ impl Renewer {
         self.is_recalling.send_replace(true);
         let mut recalled: Vec<_> = (self.lock().entries.iter())
             .filter_map(|(id, entry)| match &entry.subject {
-                Subject::Lease { state, policy, .. } => {
+                Subject::Lease { state, name, policy, .. } => {
                     let grace_period = policy.grace_period()?;
-                    Some((*id, state.upgrade()?, grace_period))
+                    Some((*id, name.clone(), state.upgrade()?, grace_period))
                 }
                 Subject::Waiter(_) => None,
             })
@@ -104,10 +124,10 @@ impl Renewer {
         let began = Stopwatch::start();
         while !recalled.is_empty() {
             runtime::sleep(LOOK_INTERVAL).await;
-            recalled.retain(|(id, lease, grace_period)| {
+            recalled.retain(|(id, name, lease, grace_period)| {
                 let is_held = self.lock().entries.get(id).is_some();
                 if is_held && began.elapsed() >= *grace_period {
-                    runtime::log_limited!(warn, ?grace_period, "the work under a lease has not ended within its grace period; the lease is left to expire");
+                    runtime::log_limited!(warn, %name, ?grace_period, "the work under a lease has not ended within its grace period; the lease is left to expire");
                     self.leave_to_expire(id, lease, reason.clone());
                     return false;
                 }
@@ -116,17 +136,103 @@ impl Renewer {
         }
     }
 
-    /// Ends all leases, because the agent or client stops. Later grants are not accepted. Returns the calls that release the
-    /// leases, and cancel the acquires. Leases with a grace period are left to expire.
-    pub(crate) fn end_all(&self, reason: &LossReason) -> Vec<Call<Outcome>> {
-        let mut ids = Vec::new();
+    /// The other steps of a stop. New acquires must fail by now, and releases must still be sent, by `tasks`. `send` returns whether
+    /// the cluster has confirmed a cancellation.
+    ///
+    /// Gives up when the cluster has confirmed nothing for the time `patience`. Warns of what is unconfirmed then, or when this
+    /// future is dropped.
+    pub(crate) async fn stop<F: Future<Output = bool>>(
+        &self,
+        reason: &LossReason,
+        tasks: &Tasks,
+        patience: Duration,
+        send: impl Fn(Call<Outcome>) -> F,
+    ) {
+        let (held, requested) = self.withdraw_all(reason);
+        let unconfirmed =
+            Unconfirmed { cancels: AtomicUsize::new(requested.len()), releases: &self.pending_releases };
+
+        let mut cancels: FuturesUnordered<_> = requested.into_iter().map(Call::cancel).map(send).collect();
+        let cancel_all = async {
+            while let Some(is_confirmed) = cancels.next().await {
+                unconfirmed.cancels.fetch_sub(is_confirmed.into(), Ordering::Relaxed);
+            }
+        };
+        let release_all = async {
+            self.wait_for_program(held).await;
+            self.end_all(reason);
+            tasks.wait().await;
+        };
+        runtime::select2(join(cancel_all, release_all), unconfirmed.wait_until_stalled(patience)).await;
+    }
+
+    /// Ends all leases and waiters in this process, and accepts no new ones. Returns the leases that keep the next holder waiting, and
+    /// the acquires to cancel.
+    fn withdraw_all(&self, reason: &LossReason) -> (Vec<LeaseId>, Vec<LeaseId>) {
+        let mut state = self.lock();
+        state.is_stopped = true;
+
+        let mut held = state.ids();
+        for id in &held {
+            state.end(id, reason.clone());
+        }
+        held.retain(|id| {
+            let lease = state.entries.get(id).and_then(RenewalEntry::lease);
+            !id.is_guard() && lease.is_some_and(|(_, lease)| !self.time_to_expiry(&lease).is_zero())
+        });
+
+        self.wake.notify_one();
+        (held, std::mem::take(&mut state.requested).into_iter().collect())
+    }
+
+    /// Waits a moment for the program to give these leases up. Warns of those that it keeps.
+    async fn wait_for_program(&self, mut held: Vec<LeaseId>) {
+        let began = Stopwatch::start();
+        loop {
+            // From the end only, so that a look costs little however many leases there are.
+            while held.pop_if(|id| self.lock().entries.get(id).is_none()).is_some() {}
+            if held.is_empty() {
+                return;
+            }
+            if began.elapsed() >= RELEASE_WAIT {
+                return self.warn_of_kept(&held);
+            }
+            runtime::sleep(LOOK_INTERVAL).await;
+        }
+    }
+
+    fn warn_of_kept(&self, ids: &[LeaseId]) {
+        let mut names: Vec<Name> = Vec::new();
+        let mut left = Duration::ZERO;
+        let state = self.lock();
+        for (name, lease) in ids.iter().filter_map(|id| state.entries.get(id)?.lease()) {
+            names.push(name.clone());
+            left = left.max(self.time_to_expiry(&lease));
+        }
+        drop(state);
+
+        let count = names.len();
+        names.sort_unstable();
+        names.truncate(LOGGED_NAMES_MAX);
+        let subject = match names.as_slice() {
+            [] => return,
+            [name] => format!("the lease on {name:?} is"),
+            _ if count > LOGGED_NAMES_MAX => {
+                format!("the leases on {names:?} and {} more are", count - LOGGED_NAMES_MAX)
+            }
+            _ => format!("the leases on {names:?} are"),
+        };
+        tracing::warn!(
+            "{subject} left to expire, because no release has come within {RELEASE_WAIT:?} of the stop, so the next holder waits for \
+             up to {left:.1?}; end the work under each lease and release it, before you stop its agent or client"
+        );
+    }
+
+    /// Ends all leases, and leaves them to expire. Later grants are not accepted.
+    pub(crate) fn end_all(&self, reason: &LossReason) {
         let old = {
             let mut state = self.lock();
             for id in &state.ids() {
-                let is_releasable = |entry: &RenewalEntry| entry.may_release(Trigger::Stop, entry.standing());
-                if state.entries.get(id).is_some_and(is_releasable) && !state.requested.contains(id) {
-                    ids.push(*id);
-                }
                 state.end(id, reason.clone());
             }
 
@@ -148,13 +254,12 @@ impl Renewer {
         };
         self.flush_losses();
 
-        for lease in old.entries.iter().filter_map(|(_, entry)| entry.lease_with_grace_period()) {
-            self.keep_lock(&lease);
+        // An armed watchdog keeps the lock by itself, until the program gives the lease up or is killed.
+        for (id, entry) in old.entries.iter() {
+            if let Some((_, lease)) = entry.lease().filter(|(_, lease)| !lease.is_armed()) {
+                self.keep_lock(id, &lease);
+            }
         }
-
-        let revoked = old.to_release.iter().map(|(id, _)| *id);
-        let releases = revoked.chain(ids).map(|id| Call::release(id, None));
-        releases.chain(old.requested.into_iter().map(Call::cancel)).collect()
     }
 
     /// Accepts leases again after [`end_all`](Self::end_all), because the agent could not leave the cluster.
@@ -164,25 +269,39 @@ impl Renewer {
     }
 }
 
-/// Waits for the calls of [`Renewer::end_all`]. Each future returns whether the cluster has confirmed its call. Warns of the others,
-/// also if the stop runs out of time and drops this future.
-pub(crate) async fn release_at_stop(calls: impl Iterator<Item = impl Future<Output = bool>>) {
-    struct Unconfirmed(usize);
+/// The cancellations and releases of a stop that the cluster has not confirmed. Dropping it warns of them.
+struct Unconfirmed<'a> {
+    cancels: AtomicUsize,
+    releases: &'a PendingReleases,
+}
 
-    impl Drop for Unconfirmed {
-        fn drop(&mut self) {
-            if self.0 > 0 {
-                tracing::warn!(
-                    count = self.0,
-                    "leases or waiters are left to expire, because no majority has confirmed their release before the stop"
-                );
+impl Unconfirmed<'_> {
+    fn count(&self) -> usize {
+        self.cancels.load(Ordering::Relaxed) + self.releases.count()
+    }
+
+    /// Resolves when the count has stayed the same for this long. A fixed limit would leave most of many leases to expire.
+    async fn wait_until_stalled(&self, patience: Duration) {
+        let mut last_count = self.count();
+        let mut last_change = Stopwatch::start();
+        while last_change.elapsed() < patience {
+            runtime::sleep(LOOK_INTERVAL).await;
+            if self.count() != last_count {
+                last_count = self.count();
+                last_change = Stopwatch::start();
             }
         }
     }
+}
 
-    let mut calls: FuturesUnordered<_> = calls.collect();
-    let mut unconfirmed = Unconfirmed(calls.len());
-    while let Some(is_confirmed) = calls.next().await {
-        unconfirmed.0 -= usize::from(is_confirmed);
+impl Drop for Unconfirmed<'_> {
+    fn drop(&mut self) {
+        let count = self.count();
+        if count > 0 {
+            tracing::warn!(
+                count,
+                "leases or waiters are left to expire, because no majority has confirmed their release before the stop"
+            );
+        }
     }
 }

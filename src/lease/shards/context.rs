@@ -103,11 +103,7 @@ impl WorkerContext {
                 });
             }
             match request.acquire().await {
-                Ok(lease) => {
-                    // The worker's task lets go of a lost shard at once, and doesn't know when the program's work ends.
-                    lease.expire_if_lost();
-                    return Ok(lease);
-                }
+                Ok(lease) => return Ok(lease),
                 Err(AcquireError::Stopped { detail }) => return Err(ShardError::Stopped { detail }),
                 Err(AcquireError::Refused { detail, .. }) => return Err(self.refusal(detail)),
                 Err(error) if !error.is_retryable() => return Err(self.refusal(error.to_string())),

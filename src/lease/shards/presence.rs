@@ -55,6 +55,9 @@ pub(super) async fn stay_present(context: &WorkerContext) -> Result<Infallible, 
             Either::Second(failure) => return failure,
         };
         context.state.send_modify(|state| (state.presence, state.is_admitted) = (None, false));
+
+        // No work runs under a presence, so an operator or a stop needn't wait for it. Dropping it releases it.
+        lost_presence.take_if(|presence| presence.is_withdrawn());
         runtime::sleep(REJOIN_PAUSE).await;
     }
 }

@@ -96,10 +96,10 @@ impl ShardRequest {
     }
 
     /// How long a [recalled](crate::shards::Shard::recalled) shard stays valid, so that the program can finish its work and release
-    /// it. Then it is lost with [`LossReason::Revoked`](crate::LossReason::Revoked), and the next owner starts. Default 10 s, at most
-    /// 24 h.
+    /// it. Then it is lost with [`LossReason::Revoked`](crate::LossReason::Revoked). The next owner starts when the shard is dropped,
+    /// or has expired. Default 10 s, at most 24 h.
     ///
-    /// Hazard: a program that hangs delays each move by this time.
+    /// Hazard: a program that hangs delays each move by this time and a ttl.
     pub fn grace_period(mut self, span: Duration) -> Self {
         self.grace_period = span;
         self

@@ -57,7 +57,7 @@ struct Slot {
 /// The result of a slot's future.
 enum Progress {
     Granted(Lease),
-    /// The lease has ended at this time, and is released.
+    /// The lease has ended at this time. It is released, unless the program still has the shard.
     Released(Outcome, Moment),
     Ended,
     Failed(ShardError),
@@ -245,7 +245,7 @@ async fn acquire(
     }
 }
 
-/// Waits until the lease has ended and is released. Ends it if the grace period is over first.
+/// Waits until the lease has ended. Ends it if the grace period is over first. Only the owner of the [`Shard`] releases it.
 async fn hold(context: &WorkerContext, lease: Arc<Lease>, recall: CancellationToken) -> Progress {
     let WorkerContext { cluster, grace_period, .. } = context;
     let overdue = async {
@@ -268,12 +268,7 @@ async fn hold(context: &WorkerContext, lease: Arc<Lease>, recall: CancellationTo
     };
     let ended = now(context);
 
-    // The program releases such a lease when its work has ended.
-    let is_kept = !is_overdue && lease.is_revoked() && lease.is_kept_if_revoked();
-    if !is_kept && let Err(error) = lease.release_shared().await {
-        tracing::debug!(%error, "a shard was not released; it expires within its ttl");
-    }
     // The program may have begun the release.
-    cluster.context.pending_releases.wait(Some(lease.name())).await;
+    cluster.context.renewer.pending_releases.wait(Some(lease.name())).await;
     Progress::Released(outcome, ended)
 }

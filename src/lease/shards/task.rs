@@ -68,7 +68,7 @@ async fn step_out(context: &WorkerContext, leases: &mut ShardLeases<'_>) {
             tracing::debug!(%error, "a presence was not released; it expires within its ttl");
         }
         // The worker has two while it replaces one.
-        context.cluster.context.pending_releases.wait(Some(presence.name())).await;
+        context.cluster.context.renewer.pending_releases.wait(Some(presence.name())).await;
     }));
     let _ = runtime::timeout(PRESENCE_HEAD_START, release.as_mut()).await;
     join(release, leases.give_back_all()).await;

@@ -39,7 +39,7 @@ use crate::{
 ///
 /// # How shards move
 ///
-/// The next owner starts only after the old owner has released the shard, or its grace period or its lease has ended.
+/// The next owner starts only after the old owner has released or dropped the shard, or its lease has expired.
 ///
 /// | event | result |
 /// | --- | --- |
@@ -50,12 +50,12 @@ use crate::{
 /// | a worker crashes and restarts in a loop, under any name | its share has no working owner; the others keep their shares |
 /// | a worker dies or is cut off | the others take its shards after the ttl; it joins again when it is back |
 /// | there are more workers than shards | some have none, and take over when another worker goes |
-/// | a recalled shard isn't released | its lease is lost when the grace period ends, and the next owner starts |
-/// | a shard is dropped, released early, revoked or lost | it is assigned again after about a second, usually to the same worker |
+/// | a recalled shard isn't released | its lease is lost when the grace period ends; the next owner starts when it is dropped, or has expired |
+/// | a shard is dropped or released, early or after a loss | it is assigned again after about a second, usually to the same worker |
 /// | the program fails at a shard | the worker retries it, and then another worker gets it: see [`Shard`] |
 /// | a request for a subtree above the group waits | it waits until all workers have left, and new workers wait behind it with a warning |
 /// | a shard waits 15 s for a call of `next` | the worker leaves the group and logs a warning; it joins again at the next call |
-/// | the agent or client stops before [`leave`](Self::leave) | the shards are lost at once, without a grace period |
+/// | the agent or client stops before [`leave`](Self::leave) | the shards are lost at once; those that aren't dropped within 1 s expire |
 /// | a new cluster replaces the old cluster | all shards are lost, and the workers join the new cluster |
 /// | a quota or a permission refuses a request | `join` or `next` fails, and the worker leaves the group |
 #[must_use = "dropping a worker makes it leave its group"]

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     error::{AccessError, WriteLost},
     expiry::holder::LossReason,
-    lease::{Error, Lease, LeaseState, Result},
+    lease::{Error, Lease, LeaseState, RELEASE_WAIT, Result},
     runtime::{self, BoxFuture, Either, lock, watch},
     types::{Moment, Token},
     write_lease::WriteLease,
@@ -226,10 +226,15 @@ impl GuardState {
             self.closing.cancel();
         } else {
             self.end(LossReason::AccessClosed);
+            self.lease_state.warn_of_watchdog();
 
-            // The release waits for the guard's owner, who may be the caller.
-            if self.lease_state.is_armed() {
-                self.lease_state.warn_of_watchdog();
+            // The release waits for the guard's owner, who may be the caller. The task of a lost guard ends without it.
+            let given_up = runtime::select2(self.dropped.cancelled(), self.wait_for_task());
+            if runtime::timeout(RELEASE_WAIT, given_up).await.is_err() {
+                tracing::warn!(
+                    lease = self.description,
+                    "a write guard is left to expire, unless the program drops it first; close each guard before its access"
+                );
                 return Ok(());
             }
         }

@@ -150,11 +150,9 @@ impl HeartbeatTask {
 
         match end {
             Either::First(reason) if reason.is_voluntary() => {
-                // A closed access ends the guard, but only its owner gives it up.
-                if has_watchdog {
-                    guard.dropped.cancelled().await;
+                if wait_for_owner(&guard).await {
+                    backing.release(&lease, &guard).await;
                 }
-                backing.release(&lease, &guard).await;
             }
             Either::Second(()) => backing.leave_to_expire(&guard),
             // A lost lease is not released. The provider may have granted it to another writer, and might release that one.
@@ -170,6 +168,18 @@ impl HeartbeatTask {
         }
         done.send_replace(true);
     }
+}
+
+/// A closed access ends the guard, but only its owner gives it up. Returns whether the owner has done so in time for a release.
+async fn wait_for_owner(guard: &GuardState) -> bool {
+    if guard.dropped.is_cancelled() {
+        return true;
+    }
+
+    // After its expiry the lease may be another writer's. Timers stand still during a suspend, so the clock decides.
+    let state = guard.lease_state();
+    let left = || state.held_until().since(state.clock().now());
+    runtime::timeout(left(), guard.dropped.cancelled()).await.is_ok() && !left().is_zero()
 }
 
 /// Recalls the guard when a stop or a waiter recalls the lease. Returns the reason of its end.

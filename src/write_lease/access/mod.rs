@@ -168,10 +168,9 @@ impl Access {
     /// [`close`](Self::close), and for [`WriteLease::Raft`] also the end of its agent or client.
     ///
     /// The stop first [recalls](WriteGuard::recalled) the guard, which stays valid. Close or drop it when the work has ended. If that
-    /// takes longer than the grace period, [`check`](WriteGuard::check) fails, and the lease is left to expire. A revoked guard, too,
-    /// is released only when it is dropped.
+    /// takes longer than the grace period, [`check`](WriteGuard::check) fails, and the lease is left to expire.
     ///
-    /// Without it, a stop releases the lease at once, even if a thread still writes.
+    /// Without it, `check` fails as soon as the stop begins, and the stop waits 1 s for the guard to be dropped.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> leasehold::Result<()> {
@@ -369,14 +368,14 @@ impl Access {
     }
 
     /// Closes this access and all its clones for writing. The present guard is lost ([`LossReason::AccessClosed`]),
-    /// and this call waits until its lease is released. A call of [`write`](Self::write) that is under way fails, and
-    /// releases its lease. So does a call that waits. Readers aren't affected. May be called more than once.
+    /// and gets no more heartbeats. Its lease is released when its owner closes or drops it, and otherwise expires. This call waits
+    /// 1 s for the owner, and then for the release. If the owner keeps the guard, it logs a warning and returns `Ok`.
+    ///
+    /// A call of [`write`](Self::write) that is under way fails, and releases its lease. So does a call that waits. Readers aren't
+    /// affected. May be called more than once.
     ///
     /// With a [grace period](Self::grace_period), the guard is only recalled, and this call also waits until its owner drops it.
     /// It doesn't wait for a guard that is lost or revoked, so join your threads before you close the resource.
-    ///
-    /// With a [watchdog](Self::watchdog) and no grace period, it doesn't wait for a guard that the program still has. That guard is
-    /// lost, and its lease is released when it is closed or dropped.
     ///
     /// Cancel-safe: after dropping the future, the release continues in the background.
     ///

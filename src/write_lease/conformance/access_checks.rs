@@ -47,13 +47,18 @@ pub(super) async fn dropped_guard_is_released(setup: &Setup<'_>) -> Outcome {
 pub(super) async fn closing_an_access_ends_its_guard(setup: &Setup<'_>) -> Outcome {
     let (a, b) = (setup.access(), setup.access());
     let guard = setup.retry(|| a.write()).await?;
-    let lost = guard.lost();
-    a.close().await.map_err(text)?;
-    let lost = lost.await;
-    ensure!(lost.reason == LossReason::AccessClosed, "{lost}");
-    ensure!(guard.check() == Err(lost), "the reason has changed");
+    let writer = async {
+        let lost = guard.lost().await;
+        ensure!(lost.reason == LossReason::AccessClosed, "{lost}");
+        ensure!(guard.check() == Err(lost), "the reason has changed");
+        ensure!(b.write().await.is_err(), "the lease is released although the guard is not dropped");
+        guard.close().await.map_err(text)
+    };
+    let (closed, written) = futures_util::future::join(a.close(), writer).await;
+    written?;
+    closed.map_err(text)?;
+
     b.write().await.map_err(text)?.close().await.map_err(text)?;
-    guard.close().await.map_err(text)?;
     let closed = a.write().await;
     ensure!(matches!(closed, Err(Error::Access(AccessError::Closed))), "{closed:?}");
     Ok(())

@@ -103,6 +103,8 @@ fn leave_waits_for_the_grace_period_of_a_shard_that_is_never_given_back() {
         assert!(29 * S < took && took < 31 * S, "{took:?}");
         let lost = shard.lease().check().unwrap_err().to_string();
         assert!(lost.contains("grace period of 30s"), "{lost}");
+        assert_eq!(agent.leases("orders/", None, 10).await.unwrap().0.len(), 1);
+        shard.release().await.unwrap();
         assert!(agent.leases("orders/", None, 10).await.unwrap().0.is_empty());
         assert!(worker.next().await.unwrap().is_none() && worker.workers().is_empty());
     });

@@ -126,10 +126,9 @@ fn holder_of_a_lost_cluster_is_killed_before_the_next_cluster_grants() {
 fn revoked_lease_is_released_when_it_is_given_up() {
     let script = async |sim: Sim| {
         let agent = sim.ready(0).await;
-        let of_block = agent.acquire("block").await.unwrap();
-        of_block.keep_if_revoked();
+        let plain = agent.acquire("plain").await.unwrap();
 
-        for lease in [hold(&sim).await, of_block] {
+        for lease in [hold(&sim).await, plain] {
             let name = lease.name().to_string();
             agent.revoke(&name, "maintenance").await.unwrap();
             sim.sleep(S).await;
@@ -153,7 +152,6 @@ fn worker_leaves_a_revoked_shard_to_the_program_that_keeps_it() {
         let token = Some(shard.lease().token());
         let holder = async || agent.holder(&name).await.unwrap().map(|holder| holder.token);
 
-        shard.lease().keep_if_revoked();
         agent.revoke(&name, "maintenance").await.unwrap();
         sim.sleep(S).await;
         assert_eq!(holder().await, token);

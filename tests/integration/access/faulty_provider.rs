@@ -72,9 +72,6 @@ struct ProviderState {
     /// Whether a heartbeat renews any lease id, even after a release.
     accepts_every_heartbeat: bool,
     calls: Vec<(Call, Duration)>,
-    /// The guard that the next release checks.
-    guard: Option<Arc<WriteGuard>>,
-    guard_was_valid_at_release: bool,
 }
 
 impl FaultyProvider {
@@ -92,8 +89,6 @@ impl FaultyProvider {
             expiry_offset: TimeDelta::hours(1),
             accepts_every_heartbeat: false,
             calls: Vec::new(),
-            guard: None,
-            guard_was_valid_at_release: false,
         };
         let (call_count, _) = watch::channel(0);
         Self(Arc::new(Shared { created_at: Instant::now(), ttl, state: Mutex::new(state), call_count }))
@@ -125,15 +120,6 @@ impl FaultyProvider {
 
     pub(crate) fn accept_every_heartbeat(&self) {
         self.with_state(|state| state.accepts_every_heartbeat = true);
-    }
-
-    /// The next release checks whether this guard is still valid.
-    pub(crate) fn check_guard_at_release(&self, guard: Arc<WriteGuard>) {
-        self.with_state(|state| state.guard = Some(guard));
-    }
-
-    pub(crate) fn guard_was_valid_at_release(&self) -> bool {
-        self.with_state(|state| state.guard_was_valid_at_release)
     }
 
     /// Whether the provider would refuse another writer now.
@@ -240,11 +226,7 @@ impl WriteLeaseProvider for FaultyProvider {
 
     async fn release(&self, guard: LeaseGuard) -> Result<()> {
         self.record(Call::Release);
-        let outcome = self.with_state(|state| {
-            let checked = state.guard.take();
-            state.guard_was_valid_at_release |= checked.is_some_and(|guard| guard.check().is_ok());
-            state.release
-        });
+        let outcome = self.with_state(|state| state.release);
         self.execute(outcome, || {
             self.with_state(|state| state.lease.take_if(|(id, _)| *id == guard.lease_id));
             Ok(())

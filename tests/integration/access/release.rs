@@ -3,7 +3,6 @@
 use std::{
     future::Future as _,
     pin::pin,
-    sync::Arc,
     task::{Context, Poll, Waker},
     time::Duration,
 };
@@ -28,18 +27,24 @@ async fn guard_is_released_when_it_is_dropped_or_closed() {
     assert_eq!(provider.age(), Duration::ZERO, "a release must not wait for a timer");
 }
 
-/// In the opposite order, two guards could be valid at the same time.
+/// An earlier release would let another writer start beside this one. After the expiry, it could hit that writer's lease.
 #[tokio::test(start_paused = true)]
-async fn guard_becomes_invalid_before_its_release_is_sent() {
-    let provider = FaultyProvider::new();
-    provider.set_release(SuccessThenDelay(SECOND));
-    let access = new_access(&provider);
-    let guard = Arc::new(with_timeout(access.write()).await.unwrap());
-    provider.check_guard_at_release(Arc::clone(&guard));
-    with_timeout(access.close()).await.unwrap();
-    assert!(!provider.guard_was_valid_at_release());
-    assert_eq!(guard.check().unwrap_err().reason, LossReason::AccessClosed);
-    assert!(!provider.is_held());
+async fn closed_access_releases_only_a_guard_that_is_dropped_before_its_expiry() {
+    for (work, releases) in [(TTL / 2, 1), (TTL, 0)] {
+        let provider = FaultyProvider::new();
+        let access = new_access(&provider);
+        let guard = with_timeout(access.write()).await.unwrap();
+        with_timeout(access.close()).await.unwrap();
+        assert_eq!(guard.check().unwrap_err().reason, LossReason::AccessClosed);
+        assert!(provider.is_held());
+
+        sleep_until(&provider, work).await;
+        with_timeout(guard.close()).await.unwrap();
+        assert_eq!(
+            (provider.times_of(Call::Release).len(), provider.times_of(Call::Heartbeat).len()),
+            (releases, 0)
+        );
+    }
 }
 
 /// The provider accepts a heartbeat even after the release, so the release must wait for the heartbeat.
@@ -59,7 +64,9 @@ async fn heartbeat_during_the_release_does_not_renew_the_lease() {
     let lost = guard.check().unwrap_err();
     assert_eq!(lost.reason, LossReason::AccessClosed, "the guard must end before the heartbeat does");
     with_timeout(closing).await.unwrap().unwrap();
+    sleep_until(&provider, provider.age() + SECOND * 2).await;
     assert_eq!(guard.check(), Err(lost), "the response must not change the reason");
+    with_timeout(guard.close()).await.unwrap();
     assert_eq!(
         (provider.times_of(Call::Heartbeat).len(), provider.times_of(Call::HeartbeatDone).len()),
         (1, 1)
@@ -92,12 +99,13 @@ async fn failed_or_hanging_release_is_reported() {
     provider.set_release(Hang);
     let access = new_access(&provider);
     let guard = with_timeout(access.write()).await.unwrap();
-    let error = with_timeout(access.close()).await.unwrap_err();
+    let (error, same) = with_timeout(async { tokio::join!(access.close(), guard.close()) }).await;
+    let error = error.unwrap_err();
     assert!(matches!(error, Error::Access(AccessError::ReleaseUnknown { .. })), "{error}");
     assert!(is_near(provider.age(), SECOND * 10), "{:?}", provider.age());
     assert!(error.to_string().contains("WriteLease::Custom(...)"), "{error}");
     // Every caller gets the same error.
-    assert_eq!(with_timeout(guard.close()).await.unwrap_err().to_string(), error.to_string());
+    assert_eq!(same.unwrap_err().to_string(), error.to_string());
     assert_eq!(with_timeout(access.close()).await.unwrap_err().to_string(), error.to_string());
 }
 

@@ -233,7 +233,7 @@ async fn network_faults_never_cause_two_holders() {
 }
 
 #[tokio::test]
-async fn shutdown_releases_leases_and_transfers_leadership() {
+async fn shutdown_sends_releases_and_transfers_leadership() {
     simulate_time();
     let mut cluster = Cluster::start_in_process(3).await;
     let leader = cluster.leader().await;
@@ -246,8 +246,8 @@ async fn shutdown_releases_leases_and_transfers_leadership() {
     cluster.wait_for_waiters(leader, "x", 1).await;
     let dropped = cluster.agents[leader].lease("z").ttl(leasehold::limits::TTL_MAX).acquire().await.unwrap();
     drop(dropped);
-    cluster.agents[leader].shutdown().await;
-    assert_eq!(lease.check().unwrap_err().reason, LossReason::AgentStopped);
+    let ((), lost) = tokio::join!(cluster.agents[leader].shutdown(), async move { lease.lost().await });
+    assert_eq!(lost.reason, LossReason::AgentStopped);
     let next = with_timeout("the waiter's grant", waiting).await.unwrap();
     next.check().unwrap();
     let stopped = cluster.agents[leader].acquire("y").await.unwrap_err();

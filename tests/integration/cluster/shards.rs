@@ -173,7 +173,7 @@ async fn worker_at_its_quota_answers_a_new_worker_and_keeps_its_share() {
     let mut quotas = Quotas::default();
     quotas.leases_per_agent = 3;
     let (mut cluster, agent) = start_in_process(|builder| builder.quotas(quotas)).await;
-    let first = agent.shards("orders", 2).grace_period(Duration::ZERO).join().await.unwrap();
+    let first = agent.shards("orders", 2).join().await.unwrap();
     let shards = [first.next().await.unwrap().unwrap(), first.next().await.unwrap().unwrap()];
     let client = Client::builder("client")
         .agents(&cluster.addresses)
@@ -182,6 +182,8 @@ async fn worker_at_its_quota_answers_a_new_worker_and_keeps_its_share() {
         .await
         .unwrap();
     let second = client.shards("orders", 2).join().await.unwrap();
+    wait_until("a recall", || shards.iter().any(|shard| shard.is_recalled())).await;
+    shards.iter().find(|shard| shard.is_recalled()).unwrap().release().await.unwrap();
     let moved = with_timeout("a shard", second.next()).await.unwrap().unwrap();
     assert!(shards.iter().all(|shard| shard.is_recalled() == (shard.index() == moved.index())));
     client.close().await;

@@ -28,26 +28,25 @@ fn is_locked(path: &Path) -> bool {
 /// The ways in which a stop finds a lease whose work may still run.
 #[derive(Debug, Clone, Copy)]
 enum Unfinished {
+    Kept,
     PastGracePeriod,
     LeftToExpire,
-    ManualLeftToExpire,
+    ManualAndDropped,
 }
 
 impl Unfinished {
-    const ALL: [Self; 3] = [Self::PastGracePeriod, Self::LeftToExpire, Self::ManualLeftToExpire];
+    const ALL: [Self; 4] = [Self::Kept, Self::PastGracePeriod, Self::LeftToExpire, Self::ManualAndDropped];
 
     async fn acquire(self, cluster: &ClusterHandle) -> Option<Lease> {
         let request = cluster.lease("job").ttl(LONG);
-        let request = match self {
-            Self::PastGracePeriod => request.grace_period(Duration::from_millis(1)),
-            Self::LeftToExpire => request,
-            Self::ManualLeftToExpire => request.manual_release(),
-        };
-        let lease = request.acquire().await.unwrap();
-        if let Self::PastGracePeriod = self {
-            return Some(lease);
+        match self {
+            Self::Kept => return Some(request.acquire().await.unwrap()),
+            Self::PastGracePeriod => {
+                return Some(request.grace_period(Duration::from_millis(1)).acquire().await.unwrap());
+            }
+            Self::LeftToExpire => request.acquire().await.unwrap().leave_to_expire(),
+            Self::ManualAndDropped => drop(request.manual_release().acquire().await.unwrap()),
         }
-        lease.leave_to_expire();
         None
     }
 }
@@ -96,13 +95,13 @@ async fn next_client_of_the_local_cluster_does_not_end_the_lease_of_unfinished_w
 async fn lock_ends_at_the_deadline_and_is_not_kept_for_released_leases() {
     let cluster = Cluster::start_durable(1).await;
     let (agent, lock) = (&cluster.agents[0], cluster.data_dir(0).unwrap().join("lock"));
-    let _released_by_the_stop = agent.lease("a").ttl(LONG).acquire().await.unwrap();
+    let dropped_in_the_stop = agent.lease("a").ttl(LONG).acquire().await.unwrap();
     agent.lease("b").ttl(LONG).manual_release().acquire().await.unwrap().release().await.unwrap();
     drop(agent.lease("c").ttl(LONG).grace_period(LONG).acquire().await.unwrap());
     let lease = agent.acquire("d").await.unwrap();
     let deadline = SystemClock.now() + lease.remaining();
     lease.leave_to_expire();
-    agent.shutdown().await;
+    tokio::join!(agent.shutdown(), async move { dropped_in_the_stop.lost().await });
     wait_until("the end of the lock", || !is_locked(&lock)).await;
     assert!(SystemClock.now() >= deadline);
 }

@@ -28,14 +28,17 @@ async fn wait_until_date(date: chrono::DateTime<chrono::Utc>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[cfg(target_os = "linux")]
 async fn guard_survives_a_restart_of_its_agent_while_a_client_sends_the_heartbeats() {
     let mut cluster = Cluster::start_durable(1).await;
     let client = Client::builder("writer").agents(cluster.addresses.clone()).connect().await.unwrap();
     let writer = RaftLease::new(&client, "orders").unwrap();
     let guard = RaftLease::new(&cluster.agents[0], "orders").unwrap().ttl(LONG).acquire().await.unwrap();
     writer.heartbeat(&guard).await.unwrap();
-    let _ordinary = cluster.agents[0].lease("other").ttl(LONG).manual_release().acquire().await.unwrap();
+    // Only the lock of a watchdog ends with a drop after the stop, as any lock does at the end of a process.
+    let ordinary = cluster.agents[0].lease("other").ttl(LONG).watchdog().acquire().await.unwrap();
     cluster.stop_all().await;
+    drop(ordinary);
     cluster.start_all().await;
 
     // The start has expired what it takes for ended.
@@ -65,12 +68,14 @@ async fn restart_of_a_killed_agent_frees_the_lease_of_access_but_no_bare_guard()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[cfg(target_os = "linux")]
 async fn guard_survives_the_close_of_its_local_client() {
     let dir = tempfile::tempdir().unwrap();
     let first = connect_locally(dir.path()).await;
     let guard = RaftLease::new(&first, "orders").unwrap().ttl(LONG).acquire().await.unwrap();
-    let _ordinary = first.lease("other").ttl(LONG).manual_release().acquire().await.unwrap();
+    let ordinary = first.lease("other").ttl(LONG).watchdog().acquire().await.unwrap();
     first.close().await;
+    drop(ordinary);
 
     let second = connect_locally(dir.path()).await;
     ask_until("the end of the ordinary lease", async || second.holder("other").await.unwrap().is_none())

@@ -230,7 +230,6 @@ class Lease:
     def _check_at_entry(self) -> None:
         self._users.add_block()
         try:
-            self._native.begin_block()
             self._native.check()
         except LeaseLost:
             _held_leases.forget(self)

@@ -95,7 +95,7 @@ _all: set[weakref.ref[LeaseUsers]] = set()
 
 
 def begin_close(handle: _native.Handle | None) -> list[_native.Lease]:
-    """Marks an agent or client as closing, or all of them at the exit. Returns the leases that others use."""
+    """Marks an agent or client as closing, or all of them at the exit. Returns the leases that the close releases."""
     if handle is None:
         _native.begin_close_all()
     else:
@@ -106,5 +106,13 @@ def begin_close(handle: _native.Handle | None) -> list[_native.Lease]:
         for reference in _all.copy()
         if (users := reference()) is not None
         and (handle is None or users._handle is handle)
-        and users._has_other(current, running, at_exit=handle is None)
+        and not users._lease.has_watchdog
+        and not users._has_other(current, running, at_exit=handle is None)
     ]
+
+
+def has_kept_lease(to_release: list[_native.Lease]) -> bool:
+    """Whether the exit has to wait for a valid lease that it doesn't release itself."""
+    released = set(to_release)
+    leases = (users._lease for reference in _all.copy() if (users := reference()) is not None)
+    return any(lease not in released and not lease.has_ended() for lease in leases)

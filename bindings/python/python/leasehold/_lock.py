@@ -322,7 +322,6 @@ class _Attempt:
     def enter(self, entry: Exit | Caller, is_guarded: bool) -> Lease:
         """Keeps the lease until its block ends."""
         lease = self._accept(has_block=True)
-        lease._native.begin_block()
         guard = TaskGuard(lease._native) if is_guarded else None
         self._block = Block(lease, guard, self._owner, entry if isinstance(entry, Caller) else None)
         self._lock._blocks.add(self._block, entry)

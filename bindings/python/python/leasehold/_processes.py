@@ -12,7 +12,7 @@ from contextlib import suppress
 
 from . import _events, _forks, _log, _native
 from ._file_calls import outside_loop
-from ._lease_users import begin_close
+from ._lease_users import begin_close, has_kept_lease
 
 _CLOSE_SECONDS = 15.0
 """How long a process that ends may take to release its leases and to hand its votes over. The library gives up
@@ -52,8 +52,9 @@ def _close_all() -> None:
     # A forked child inherits the functions of `atexit`.
     _forks.notice()
     if _closes_at_exit:
-        in_use = begin_close(None)
-        close = _native.close_all(in_use)
+        to_release = begin_close(None)
+        in_use = has_kept_lease(to_release)
+        close = _native.close_all(to_release)
         try:
             # Greenlets stand still at the exit. But a greenlet with a lease must run, so that it can give the lease up.
             if in_use:
@@ -66,7 +67,7 @@ def _close_all() -> None:
                 "leases expire; check the disk and the network",
                 _CLOSE_SECONDS,
             )
-        _log.flush(may_switch=bool(in_use))
+        _log.flush(may_switch=in_use)
 
 
 @outside_loop

@@ -81,7 +81,7 @@ pub(crate) async fn demo(print_line: fn(&str) -> Result<()>) -> Result<()> {
     refuse_old_token(&timeline, &mut store, &old, &new)?;
     reconnect(&timeline, &network, anna, &new).await?;
     let last = release(&timeline, anna, new).await?;
-    drop(last);
+    drop((old, last));
 
     future::join_all(agents.iter().map(Agent::shutdown)).await;
     print_line(

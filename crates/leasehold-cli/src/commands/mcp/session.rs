@@ -83,9 +83,16 @@ impl Session {
         if let Some(recorder) = &self.recorder {
             recorder.close();
         }
-        if let Some(client) = self.client.get() {
-            client.close().await;
-        }
+        let Some(client) = self.client.get() else { return };
+
+        // Dropping a claim releases it. A call that still runs can add one, until the client has stopped.
+        let drop_claims = async {
+            loop {
+                *self.state() = State::default();
+                runtime::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        runtime::select2(drop_claims, client.close()).await;
     }
 
     pub(super) fn keep_place(&self) -> Duration {

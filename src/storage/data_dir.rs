@@ -34,6 +34,7 @@ use super::{
     format_3::{FORMAT_3, has_format_3},
     identity_file::{FileId, IdentityFile, IdentityStore, LastStart, StoredIdentity},
     owner::copy_owner,
+    private_files::{self, private},
     seal::{self, SEAL, SEAL_TEMPORARY},
 };
 use crate::{
@@ -101,7 +102,7 @@ impl DataDir {
 
         let lock_path = path.join(LOCK);
         let has_lock_file = durable_files::exists(&lock_path)?;
-        let lock = crate::runtime::file_system::lock_file_options()
+        let lock = private(&mut crate::runtime::file_system::lock_file_options())
             .open(&lock_path)
             .map_err(StorageError::io("open", &lock_path))?;
         // A backup may lack the file, and root may be the first to open it.
@@ -111,6 +112,8 @@ impl DataDir {
 
         let lock = DirectoryLock::take(lock, &lock_path).map_err(StorageError::io("lock", &lock_path))?;
         let lock = lock.ok_or_else(|| StorageError::Locked { path: path.to_owned() })?;
+        private_files::restrict_content(path);
+
         let (kept_lock, is_taken_over) = (Arc::downgrade(&lock.kept), lock.is_taken_over);
         let state = DataDirState {
             lock: Some(lock),
@@ -398,7 +401,7 @@ impl DataDir {
             content.file = FileId::of(new)?;
             new.write_all(&content.encode())
         };
-        durable_files::replace_file(&self.path, IDENTITY_TEMPORARY, IDENTITY, write)
+        durable_files::replace_private_file(&self.path, IDENTITY_TEMPORARY, IDENTITY, write)
             .map_err(StorageError::io("write", &self.path.join(IDENTITY)))?;
         Ok(content)
     }

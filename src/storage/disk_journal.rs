@@ -12,7 +12,7 @@ use super::{
     journal_state::LogState,
     log_and_vote_writer::{PendingCommitted, QueuedWrite, WriterMessage, WriterThread},
     log_files::{LogFiles, LogSettings},
-    log_format,
+    log_format, private_files,
     sled_store::{self, SledStore},
     snapshot_files::SnapshotFiles,
 };
@@ -122,10 +122,7 @@ pub(crate) fn read_journal(data_dir: &DataDir) -> Result<RecoveredState, Storage
 /// Reads the state at the start of the log, from a copy that exists in `parent` for a moment.
 fn read_start(log_dir: &Path, parent: &Path) -> Result<HeadRecord, StorageError> {
     let scratch = parent.join(format!("leasehold-{:016x}", runtime::random_u64()));
-    let builder = &mut fs::DirBuilder::new();
-    #[cfg(unix)]
-    std::os::unix::fs::DirBuilderExt::mode(builder, 0o700);
-    builder.create(&scratch).map_err(StorageError::io("create the directory", &scratch))?;
+    private_files::create_dir(&scratch).map_err(StorageError::io("create the directory", &scratch))?;
 
     let start = sled_store::read_head_from_copy(log_dir, &scratch);
     let _ = fs::remove_dir_all(&scratch);

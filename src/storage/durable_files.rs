@@ -14,7 +14,7 @@ use std::{
 
 use fs2::FileExt as _;
 
-use super::error::StorageError;
+use super::{error::StorageError, private_files};
 use crate::runtime::file_system::sync_file;
 pub(super) use crate::runtime::file_system::{rename, sync_dir};
 
@@ -27,18 +27,41 @@ pub(crate) fn replace_file(
     name: &str,
     write: impl FnOnce(&mut File) -> io::Result<()>,
 ) -> io::Result<()> {
-    let temporary_path = dir.join(temporary_name);
-    let mut file = File::create(&temporary_path)?;
+    fill_and_rename(File::create(dir.join(temporary_name))?, dir, temporary_name, name, write)
+}
+
+/// As [`replace_file`], for a file that only its owner may read.
+pub(super) fn replace_private_file(
+    dir: &Path,
+    temporary_name: &str,
+    name: &str,
+    write: impl FnOnce(&mut File) -> io::Result<()>,
+) -> io::Result<()> {
+    fill_and_rename(private_files::create_file(dir.join(temporary_name))?, dir, temporary_name, name, write)
+}
+
+fn fill_and_rename(
+    mut file: File,
+    dir: &Path,
+    temporary_name: &str,
+    name: &str,
+    write: impl FnOnce(&mut File) -> io::Result<()>,
+) -> io::Result<()> {
     write(&mut file)?;
     file.sync_all()?;
     drop(file);
-    rename(&temporary_path, &dir.join(name))?;
+    rename(&dir.join(temporary_name), &dir.join(name))?;
     sync_dir(dir)
 }
 
-/// Creates a directory if it doesn't exist, and makes its name durable.
+/// Creates a private directory if it doesn't exist, and makes its name durable.
 pub(super) fn create_dir(dir: &Path) -> Result<(), StorageError> {
-    fs::create_dir_all(dir).map_err(StorageError::io("create the directory", dir))?;
+    let created =
+        dir.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| private_files::create_dir(dir));
+    if !dir.is_dir() {
+        created.map_err(StorageError::io("create the directory", dir))?;
+    }
+
     let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
     // A parent that this user can't read can't be synced. Such a parent is older than the agent, and so are its names.
     match sync_dir(parent.unwrap_or(Path::new("."))) {

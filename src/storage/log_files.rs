@@ -16,7 +16,7 @@
 use std::{
     collections::VecDeque,
     fs::{self, File},
-    io::{self, Read as _},
+    io::{self, Read as _, Write as _},
     path::{Path, PathBuf},
 };
 
@@ -28,6 +28,7 @@ use super::{
     journal_state::LogState,
     log_format::{self, FILE_HEADER_BYTES, FileHeader},
     log_recovery::{self, LogFileContent, RecoveredLog},
+    private_files,
     sled_store::SledStore,
 };
 use crate::{
@@ -136,7 +137,9 @@ impl LogFiles {
     /// Creates an empty log. The caller syncs the directory. The first write creates the first file.
     pub(super) fn create(dir: &Path) -> Result<(), StorageError> {
         let path = dir.join(ACKNOWLEDGED);
-        fs::write(&path, encode_acknowledged(0)).map_err(StorageError::io("write", &path))
+        let written =
+            private_files::create_file(&path).and_then(|mut file| file.write_all(&encode_acknowledged(0)));
+        written.map_err(StorageError::io("write", &path))
     }
 
     /// Reads the log, whose first file begins with the state `start`. All that it returns is durable.
@@ -221,7 +224,7 @@ impl LogFiles {
             Some(name) => (File::options().write(true).open(file_path(&self.dir, name))?, name),
             None => {
                 let name = self.files.iter().map(|file| file.name + 1).max().unwrap_or(0);
-                let file = File::create(file_path(&self.dir, name))?;
+                let file = private_files::create_file(file_path(&self.dir, name))?;
                 durable_files::sync_dir(&self.dir)?;
                 (file, name)
             }

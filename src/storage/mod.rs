@@ -56,6 +56,7 @@ mod log_recovery;
 mod memory_journal;
 mod no_journal;
 mod owner;
+mod private_files;
 mod record_file;
 mod seal;
 mod sled_store;

@@ -9,7 +9,10 @@ use std::{
     path::PathBuf,
 };
 
-use super::checksum::{checksum, verify_checksum};
+use super::{
+    checksum::{checksum, verify_checksum},
+    private_files::{self, private},
+};
 
 const LENGTH_BYTES: usize = 4;
 
@@ -38,7 +41,7 @@ impl RecordFile {
             // Windows doesn't shorten a file through a handle that appends.
             File::options().write(true).open(&path)?.set_len((bytes.len() - rest.len()) as u64)?;
         }
-        let file = File::options().create(true).append(true).open(&path)?;
+        let file = private(File::options().create(true).append(true)).open(&path)?;
         Ok(Self { path, file, is_replacement: false })
     }
 
@@ -49,7 +52,7 @@ impl RecordFile {
     /// The records that are appended from now on replace all earlier ones, [at once](Self::finish_replacement).
     pub(crate) fn begin_replacement(&mut self) -> io::Result<()> {
         // Closes the old file, because Windows may refuse to replace an open one.
-        self.file = File::create(self.path.with_extension("new"))?;
+        self.file = private_files::create_file(self.path.with_extension("new"))?;
         self.is_replacement = true;
         Ok(())
     }

@@ -45,6 +45,7 @@ use super::{
     durable_files,
     identity_file::{FileId, IdentityFile},
     log_files::{ACKNOWLEDGED, read_acknowledged},
+    private_files::private,
 };
 use crate::codec;
 
@@ -116,7 +117,7 @@ pub(super) fn write(
 
     // The old seal still exists, so the new one can't get its inode.
     check_in_time()?;
-    let mut file = File::create_new(&temporary)?;
+    let mut file = private(File::options().read(true).write(true).create_new(true)).open(&temporary)?;
 
     // The content comes last, because an interrupted rename can change the id of a file on Windows.
     check_in_time()?;

@@ -20,7 +20,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{durable_files, error::StorageError, head_record::HeadRecord};
+use super::{durable_files, error::StorageError, head_record::HeadRecord, private_files};
 use crate::{codec::CodecError, types::limits::SLED_SEGMENT_BYTES};
 
 const HEAD_KEY: &[u8] = b"head";
@@ -50,7 +50,9 @@ impl SledStore {
             db.flush()
         })
         .map_err(StorageError::io("create the log in", dir))?;
-        wait_until_closed(&dir.join(DB))
+        wait_until_closed(&dir.join(DB))?;
+        private_files::restrict_content(dir);
+        Ok(())
     }
 
     /// Opens a database that [`create`](Self::create) made. All writes of earlier processes are durable when this returns.
@@ -73,6 +75,7 @@ impl SledStore {
         durable_files::remove_dir_if_exists(&dir.join(COPY))?;
         written?;
         let db = catch_panic(|| config(dir, segment_bytes).open()).map_err(open_error(&db_path))?;
+        private_files::restrict_content(dir);
         Ok(Self { db, dir: dir.to_owned(), db_file })
     }
 

@@ -62,7 +62,7 @@ impl SnapshotFiles {
     /// Writes a new snapshot durably, and returns its number. The older one stays.
     pub(super) fn write(&mut self, meta: &[u8], write: WriteSnapshot) -> io::Result<u64> {
         let number = self.newest + 1;
-        durable_files::replace_file(&self.dir, TEMPORARY_NAME, &file_name(number), |file| {
+        durable_files::replace_private_file(&self.dir, TEMPORARY_NAME, &file_name(number), |file| {
             // The header contains the length and the checksum of the data, so it is written last.
             file.write_all(&[0; HEADER_BYTES])?;
             file.write_all(meta)?;

@@ -8,6 +8,7 @@ use std::{
 
 use chrono::{DateTime, Utc};
 use leasehold::{leases::SetInfo, look_alike::escape};
+use rustix::fs::{FileType, Mode};
 use serde_json::Value;
 use unicode_width::UnicodeWidthStr as _;
 
@@ -16,6 +17,25 @@ use crate::error::CliError;
 /// Prints a line. A closed pipe (`| head`) is not an error.
 pub(crate) fn print_line(text: &str) -> Result<(), CliError> {
     ignore_closed_pipe(try_print_line(text))
+}
+
+/// Prints a secret or a ticket. A shell creates the file of `> FILE` readable for everybody, so this makes it private
+/// first. A file that is already closed to others was prepared on purpose, and keeps the rights of its group.
+pub(crate) fn print_confidential(text: &str) -> Result<(), CliError> {
+    let make_private = || {
+        let found = rustix::fs::fstat(io::stdout())?;
+        let mode = Mode::from_raw_mode(found.st_mode);
+        if FileType::from_raw_mode(found.st_mode) == FileType::RegularFile && mode.intersects(Mode::RWXO) {
+            rustix::fs::fchmod(io::stdout(), mode & Mode::RWXU)?;
+        }
+        Ok::<(), io::Error>(())
+    };
+    make_private().map_err(|error| {
+        CliError::new("nothing was written, because standard output is a file that can't be made private")
+            .because(error)
+            .help("run `chmod 600` on the file as its owner, then run the command again")
+    })?;
+    print_line(text)
 }
 
 /// Prints a line, and reports a closed pipe as well.

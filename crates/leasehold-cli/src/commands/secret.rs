@@ -13,7 +13,8 @@ every agent, in LEASEHOLD_SECRET or in the file of --secret-file. Whoever has it
 can do everything, under any name. So keep it like a password, let only its
 owner read its file, and give clients a ticket instead (`leasehold ticket`). A
 secret has 256 random bits. A text that this command didn't make is refused,
-because a password could be guessed.
+because a password could be guessed. If standard output is a file that everybody
+may read, this command makes it private first, and so does `leasehold ticket`.
 
 Each process derives the same certificate authority from the secret, and signs
 its own certificate, which never expires and depends on no clock. The authority
@@ -31,7 +32,7 @@ Agents and clients read their secret file again within 10 s, and an agent also
 at SIGHUP. If the file is damaged, they keep their secrets and log a warning.
 
 Example:
-  (umask 077; leasehold secret > secret)";
+  leasehold secret > secret";
 
 pub(crate) const TICKET_HELP: &str = "\
 A ticket contains the addresses of the agents, a name, a role and a key, but not
@@ -106,9 +107,9 @@ pub(crate) fn secret(args: &SecretArgs) -> Result<(), CliError> {
     }
     if args.secret.origins.of("secret_file") == Some(ValueSource::CommandLine) {
         return Err(CliError::usage("--secret-file is only read, with --authority")
-            .help("to write a new secret to a file, run `(umask 077; leasehold secret > FILE)`"));
+            .help("to write a new secret to a file, run `leasehold secret > FILE`"));
     }
-    output::print_line(&Secret::generate().reveal())
+    output::print_confidential(&Secret::generate().reveal())
 }
 
 /// Prints a new ticket. This needs no agent.
@@ -126,7 +127,7 @@ pub(crate) fn ticket(args: &TicketArgs) -> Result<(), CliError> {
         None => ticket,
     };
     let ticket = if args.lan { ticket.with_lan() } else { ticket };
-    output::print_line(&ticket.reveal())
+    output::print_confidential(&ticket.reveal())
 }
 
 fn existing(args: &SecretFileArgs) -> Result<Secret, CliError> {

@@ -41,11 +41,6 @@ fn example(help: &str) -> String {
     example.trim().to_owned()
 }
 
-/// An example that writes a secret begins by making the file private.
-fn without_umask(example: &str) -> &str {
-    example.trim_start_matches("(umask 077; ")
-}
-
 /// `--help` of the program, of every command and of every subcommand.
 fn all_help_texts() -> Vec<(Vec<String>, String)> {
     let mut texts = vec![(Vec::new(), text(&["--help"]))];
@@ -74,7 +69,7 @@ fn every_help_text_fits_80_columns_and_ends_with_an_example() {
         }
         // `chaos run` and the like are explained by `chaos`.
         if path.first().is_none_or(|name| name != "chaos") || path.len() == 1 {
-            assert!(without_umask(&example(&help)).starts_with("leasehold "), "{path:?}");
+            assert!(example(&help).starts_with("leasehold "), "{path:?}");
         }
         assert!(!help.contains("__guard"), "an internal command is listed in {path:?}");
     }
@@ -218,7 +213,7 @@ fn every_example_works() {
     create_data_directory(&dir.path().join("a"));
     for name in commands(&text(&["--help"])) {
         let example = example(&text(&[&name, "--help"]));
-        assert!(without_umask(&example).starts_with(&format!("leasehold {name}")), "{example}");
+        assert!(example.starts_with(&format!("leasehold {name}")), "{example}");
         if name == "agent" {
             run_replicas(&example, dir.path(), &path);
             continue;

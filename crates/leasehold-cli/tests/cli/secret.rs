@@ -1,12 +1,16 @@
 //! `secret` and `ticket`: what each of them permits, which one is used, and where neither may appear.
 
-use std::fs;
+use std::{
+    fs,
+    os::unix::fs::PermissionsExt as _,
+    path::{Path, PathBuf},
+};
 
 use rustix::process::Signal;
 
 use crate::{
-    harness::{Process, command, free_addresses, leasehold, wait_for},
-    replicas::{Replicas, first_line, new_secret, output, printed},
+    harness::{NO_EARLIER_CLUSTER, Process, command, free_addresses, leasehold, wait_for},
+    replicas::{Replicas, first_line, new_secret, output, printed, stop},
 };
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_leasehold");
@@ -155,4 +159,81 @@ fn sighup_reads_the_secret_file_again() {
     reload(&new, 2);
     output(replicas.command(&["leases"]).env("LEASEHOLD_SECRET", &new)).assert(0, &[]);
     replicas.output(&["leases"]).assert(1, &["secret"]);
+}
+
+fn mode_of(path: &Path) -> u32 {
+    path.metadata().unwrap().permissions().mode() & 0o777
+}
+
+#[test]
+fn file_with_a_secret_or_a_ticket_is_not_left_readable_for_everybody() {
+    let dir = tempfile::tempdir().unwrap();
+    let script = r#"
+        umask 022
+        "$0" secret > secret
+        "$0" ticket job --secret-file secret > ticket
+        "$0" secret --authority --secret-file secret > authority
+        touch of-group appended
+        chmod 640 of-group
+        chmod 666 appended
+        "$0" secret > of-group
+        "$0" secret >> appended
+    "#;
+    output(command("sh").args(["-ec", script, PROGRAM]).current_dir(&dir)).assert(0, &[]);
+
+    for (name, mode) in
+        [("secret", 0o600), ("ticket", 0o600), ("authority", 0o644), ("of-group", 0o640), ("appended", 0o600)]
+    {
+        let path = dir.path().join(name);
+        assert!(path.metadata().unwrap().len() > 0 && mode_of(&path) == mode, "{name}: {:o}", mode_of(&path));
+    }
+}
+
+/// All files and folders below this one.
+fn content_of(dir: &Path) -> Vec<PathBuf> {
+    let mut paths = Vec::new();
+    for item in dir.read_dir().unwrap() {
+        let path = item.unwrap().path();
+        if path.is_dir() {
+            paths.extend(content_of(&path));
+        }
+        paths.push(path);
+    }
+    paths
+}
+
+#[test]
+fn content_of_a_data_directory_is_private_and_the_directory_keeps_its_mode() {
+    let ([address], dir) = (free_addresses(), tempfile::tempdir().unwrap());
+    let data = dir.path().join("data");
+    let use_directory = || {
+        let mut agent = command("sh");
+        agent.args(["-c", r#"umask 0; exec "$0" "$@""#, PROGRAM, "agent", "--listen", &address]);
+        agent.args(["--founder", &address]).args(NO_EARLIER_CLUSTER).arg("--data-dir").arg(&data);
+        let mut agent = Process::spawn(&mut agent);
+        first_line(&mut agent);
+        printed(&mut leasehold(&["run", "orders", "--connect", &address, "--", "true"]));
+        stop([agent]);
+
+        let content = content_of(&data);
+        assert!(
+            ["identity", "history", "seal", "log/db"].iter().all(|name| content.contains(&data.join(name)))
+        );
+        for path in content.into_iter().filter(|path| !path.is_symlink()) {
+            assert_eq!(mode_of(&path) & 0o077, 0, "{path:?}");
+        }
+    };
+
+    use_directory();
+    assert_eq!(mode_of(&data), 0o700);
+
+    // As an earlier release has left it. A link leads to something that is not the agent's.
+    let outside = dir.path().join("outside");
+    fs::write(&outside, "").unwrap();
+    for path in content_of(dir.path()) {
+        fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
+    }
+    std::os::unix::fs::symlink(&outside, data.join("link")).unwrap();
+    use_directory();
+    assert_eq!([mode_of(&data), mode_of(&outside)], [0o755; 2]);
 }

@@ -18,7 +18,8 @@ pub struct PastEvents {
     pub events: Vec<PastEvent>,
     /// The members that didn't answer. Only they know which of their requests got no lease.
     pub silent: Vec<MemberStatus>,
-    /// Whether there are earlier events that didn't fit into a response.
+    /// Whether earlier events of the period may be missing. They didn't fit into a response, an agent has dropped them,
+    /// or it has caught up by a snapshot.
     pub more: bool,
 }
 

@@ -12,7 +12,7 @@ use crate::types::NodeId;
 pub(crate) struct ClusterHistory {
     /// In the order in which they happened.
     pub(crate) events: Vec<PastEvent>,
-    /// Whether a member has earlier events that didn't fit into its response.
+    /// Whether a member has left out earlier events, has dropped them, or has never got them.
     pub(crate) more: bool,
     /// The members that sent no history, and why. Only they know which of their requests got no lease.
     pub(crate) silent: Vec<(MemberStatus, RequestError)>,

@@ -155,6 +155,6 @@ impl ApplyListener for ApplyNotifier {
         self.renewer.handle_snapshot(table);
         // Wakes all callers. They read the status of their lease ids again.
         self.grant_listeners().clear();
-        lock(&self.recent_events).hide_from_watches(index);
+        lock(&self.recent_events).skip_to(index);
     }
 }

@@ -1,5 +1,6 @@
 //! [`EncodedEvents`]: the events of the history, encoded as in its file, and limited in size.
 
+use super::history_gaps::{HistoryGaps, NAME_GROUPS, group_of};
 use crate::{
     codec,
     rpc::PastEvent,
@@ -8,8 +9,6 @@ use crate::{
         record_queue::{RecordQueue, TextPlace},
     },
 };
-
-const NAME_GROUPS: u16 = 4_096;
 
 /// See the module's documentation.
 #[derive(Default)]
@@ -88,19 +87,15 @@ impl EncodedEvents {
         events.map(|(summary, record)| EncodedEvent { summary, name: summary.name.of(record), record })
     }
 
-    /// If the events are too large, keeps the latest few of each name, up to half of the limit. Returns whether they were.
+    /// If the events are too large, keeps the latest few of each name, up to half of the limit, and notes the others in
+    /// `gaps`. Returns whether they were too large.
     #[expect(clippy::disallowed_types, reason = "nothing depends on the order of the counts")]
-    pub(super) fn thin_out(&mut self) -> bool {
+    pub(super) fn thin_out(&mut self, gaps: &mut HistoryGaps) -> bool {
         if self.size <= HISTORY_BYTES_MAX {
             return false;
         }
         // Names are counted one by one only in the groups that have many events. A count for each would take much memory.
-        let hasher = crc32fast::Hasher::new();
-        let group = |event: EncodedEvent<'_>| {
-            let mut hasher = hasher.clone();
-            hasher.update(event.name);
-            hasher.finalize() as u16 % NAME_GROUPS
-        };
+        let group = |event: EncodedEvent<'_>| group_of(event.name);
         let (groups, mut group_counts) =
             (Vec::from_iter(self.iter().map(group)), vec![0_usize; NAME_GROUPS.into()]);
         groups.iter().for_each(|group| group_counts[usize::from(*group)] += 1);
@@ -114,6 +109,10 @@ impl EncodedEvents {
             let larger = size + usize::from(event.summary.size);
             if larger <= HISTORY_BYTES_MAX / 2 && is_among_latest(event.name, group) {
                 (*is_kept, size) = (true, larger);
+            } else if event.summary.is_subtree {
+                gaps.add_for_all(event.summary.unix_ms);
+            } else {
+                gaps.add(group, event.summary.unix_ms);
             }
         }
         self.events.retain(|position| is_kept[position]);

@@ -6,7 +6,8 @@
 //! **Requests that got no lease** are not in the log, or never reached a leader. The agent that was asked keeps them.
 //!
 //! **Limits.** The events are in memory, and with a data directory also in a file. If there are too many, the latest few of
-//! each name stay, so that a busy name doesn't displace a nightly job.
+//! each name stay, so that a busy name doesn't displace a nightly job. An answer says if it may lack events
+//! ([`HistoryGaps`]).
 
 use std::{
     convert::Infallible,
@@ -20,6 +21,7 @@ use tokio::sync::Notify;
 
 use super::{
     encoded_events::{EncodedEvent, EncodedEvents, decode},
+    history_gaps::HistoryGaps,
     recent_events::SharedEvents,
 };
 use crate::{
@@ -53,11 +55,12 @@ pub(crate) struct HistoryLog {
 struct HistoryState {
     /// In the order in which this agent learned of them.
     events: EncodedEvents,
+    gaps: HistoryGaps,
     /// The events of the log up to this index are known.
     last_index: u64,
     /// The number of latest events that are not in the file.
     unwritten: usize,
-    /// Whether events were removed that are in the file.
+    /// Whether events were removed that are in the file, or the file lacks a gap.
     needs_new_file: bool,
 }
 
@@ -71,7 +74,19 @@ impl HistoryState {
         let before = self.events.len();
         push(&mut self.events);
         self.unwritten += self.events.len() - before;
-        self.needs_new_file |= self.events.thin_out();
+        self.needs_new_file |= self.events.thin_out(&mut self.gaps);
+    }
+
+    /// Notes a gap if the history lacks skipped entries of the log. Their times are unknown, but have passed.
+    fn note_skipped(&mut self, skipped_up_to: u64) {
+        if skipped_up_to > self.last_index {
+            self.gaps.add_for_all(time_of(clock::wall_unix_ms()).timestamp_millis());
+            self.needs_new_file = true;
+        }
+    }
+
+    fn has_unwritten(&self) -> bool {
+        self.unwritten > 0 || self.needs_new_file
     }
 
     /// The next events for the file, and whether they are the first of a new one.
@@ -106,7 +121,12 @@ impl HistoryLog {
         let mut state = self.lock();
         // Read first. So the events up to it are there.
         let (applied, mut last) = (self.replica.read().index(), state.last_index);
-        state.push_with(|events| last = runtime::lock(&self.recent_events).take_for(events, last));
+        let mut skipped_up_to = 0;
+        state.push_with(|events| {
+            let mut recent = runtime::lock(&self.recent_events);
+            (last, skipped_up_to) = (recent.take_for(events, last), recent.skipped_up_to);
+        });
+        state.note_skipped(skipped_up_to);
         state.last_index = last.max(applied);
     }
 
@@ -186,7 +206,8 @@ impl HistoryLog {
         }
     }
 
-    /// The latest events since this time, in order, as many as fit into a response. Also returns whether there are more.
+    /// The latest events since this time, in order, as many as fit into a response. Also returns whether others
+    /// may be missing.
     pub(crate) fn events(&self, filter: &Filter, since_unix_ms: u64) -> (Vec<PastEvent>, bool) {
         self.collect();
         let state = self.lock();
@@ -206,7 +227,7 @@ impl HistoryLog {
             found.push(event);
         }
         found.reverse();
-        (found, false)
+        (found, state.gaps.has_gap(filter, since))
     }
 
     /// Collects events, and writes them to the file if there is one. Ends after these tasks were stopped.
@@ -225,7 +246,7 @@ impl HistoryLog {
             let pause = runtime::timeout(COLLECT_PAUSE, self.collect_whenever_many());
             runtime::select2(tasks.stopping(), pause).await;
             self.collect();
-            let Some(mut open) = file.take_if(|_| self.lock().unwritten > 0) else { continue };
+            let Some(mut open) = file.take_if(|_| self.lock().has_unwritten()) else { continue };
             let history = self.clone();
             let written = runtime::spawn_blocking(move || history.write(&mut open).map(|()| open));
             let collect = async {
@@ -249,7 +270,9 @@ impl HistoryLog {
         loop {
             let (events, replaces) = self.lock().take_unwritten();
             if replaces {
+                let gaps = self.lock().gaps.encode();
                 file.begin_replacement()?;
+                file.append([gaps])?;
             }
             file.append(events.iter().map(|event| event.record))?;
             if events.len() < EVENTS_PER_WRITE {
@@ -260,8 +283,11 @@ impl HistoryLog {
 
     /// Reads the events in the file.
     fn open(&self, path: PathBuf) -> Option<RecordFile> {
-        let mut events = Vec::new();
-        let file = RecordFile::open(path, |record| events.extend(decode(record)));
+        let (mut events, mut gaps) = (Vec::new(), HistoryGaps::default());
+        let file = RecordFile::open(path, |record| match HistoryGaps::decode(record) {
+            Some(stored) => gaps = stored,
+            None => events.extend(decode(record)),
+        });
         let mut state = self.lock();
         let last_index = events.iter().filter_map(|event| event.index).max().unwrap_or(0);
         // Requests may have been refused already, and old entries applied again.
@@ -269,6 +295,11 @@ impl HistoryLog {
         let mut new: Vec<_> = new.iter().filter_map(|event| decode(event.record)).collect();
         new.retain(|event| event.index.is_none_or(|index| index > last_index));
         let unwritten = new.len();
+
+        // The stored snapshot is a gap only if the file ends before it.
+        (state.gaps, state.last_index) = (gaps, last_index);
+        state.note_skipped(runtime::lock(&self.recent_events).skipped_up_to);
+
         events.iter().chain(&new).for_each(|event| state.push(event));
         (state.unwritten, state.last_index) = (unwritten, last_index.max(new_last_index));
         match file {
@@ -370,6 +401,48 @@ mod tests {
         let mut in_file = Vec::new();
         RecordFile::open(path, |record| in_file.extend(decode(record))).unwrap();
         assert!(in_file.len() < 20_000 && in_file == decoded(&history.lock()), "{}", in_file.len());
+    }
+
+    fn may_lack_events(history: &HistoryLog, name: &str, since_unix_ms: u64) -> bool {
+        history.events(&Filter::Name(Name::new(name).unwrap()), since_unix_ms).1
+    }
+
+    #[test]
+    fn answer_admits_dropped_events_also_after_a_restart() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, history) = (dir.path().join("history"), empty_history());
+        let mut file = history.open(path.clone()).unwrap();
+        history.lock().push(&granted("nightly", 1));
+        (2..50_000).for_each(|index| history.lock().push(&granted("busy", index)));
+        assert!(!may_lack_events(&history, "nightly", 0));
+
+        // So many names leave no room for the oldest ones.
+        (50_000..100_000).for_each(|index| history.lock().push(&granted(&format!("job/{index}"), index)));
+        history.write(&mut file).unwrap();
+        let restarted = empty_history();
+        restarted.open(path).unwrap();
+        for history in [history, restarted] {
+            assert_eq!(history.events(&Filter::Name(Name::new("nightly").unwrap()), 0), (vec![], true));
+            assert_eq!(history.events(&Filter::prefix("night").unwrap(), 0), (vec![], true));
+            assert!(!may_lack_events(&history, "nightly", 1_000 * 100_000), "nothing is dropped since then");
+        }
+    }
+
+    #[test]
+    fn snapshot_is_a_gap_unless_the_file_has_its_events() {
+        for (snapshot_index, is_gap) in [(7, false), (8, true)] {
+            let dir = tempfile::tempdir().unwrap();
+            let (path, history) = (dir.path().join("history"), empty_history());
+            let mut file = history.open(path.clone()).unwrap();
+            history.lock().push(&granted("x", 7));
+            history.write(&mut file).unwrap();
+
+            let restarted = empty_history();
+            runtime::lock(&restarted.recent_events).skip_to(snapshot_index);
+            assert!(may_lack_events(&restarted, "x", 0));
+            restarted.open(path).unwrap();
+            assert_eq!(may_lack_events(&restarted, "x", 0), is_gap);
+        }
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //! | file | contents |
 //! | --- | --- |
 //! | `apply_notifier.rs` | passes each applied entry to the lessor, to this agent's leases, and to waiters |
+//! | `history_gaps.rs` | up to when events may be missing in the history |
 //! | `recent_events.rs` | the latest events, for watches and for the history |
 //! | `watch_server.rs`, `waiting_watches.rs` | answers watches, and wakes those that an event concerns |
 //! | `history.rs`, `encoded_events.rs` | the history of each name |
@@ -10,6 +11,7 @@
 pub(super) mod apply_notifier;
 mod encoded_events;
 pub(super) mod history;
+mod history_gaps;
 pub(super) mod recent_events;
 mod waiting_watches;
 pub(super) mod watch_server;

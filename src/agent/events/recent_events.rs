@@ -51,6 +51,8 @@ pub(crate) struct RecentEvents {
     complete_after: u64,
     /// The number of latest events that the history has not taken.
     untaken: usize,
+    /// The history will never get some events up to this index.
+    pub(super) skipped_up_to: u64,
     /// Notified when they become [many](MANY_EVENTS).
     pub(super) many_are_untaken: Arc<Notify>,
     /// Reused, so that an event needs no allocation.
@@ -193,14 +195,23 @@ impl RecentEvents {
             let must_leave = is_full && self.events.len() > self.untaken || self.bytes > BYTES_MAX;
             let Some(oldest) = must_leave.then(|| self.events.pop_front()).flatten() else { return };
             self.bytes -= oldest.size as usize;
-            self.untaken = self.untaken.min(self.events.len());
+            if self.untaken > self.events.len() {
+                self.untaken = self.events.len();
+                self.skipped_up_to = self.skipped_up_to.max(oldest.origin.index);
+            }
             // A command that has lost an event is not read any more.
             self.complete_after = self.complete_after.max(oldest.origin.index);
         }
     }
 
-    /// Watches get no events up to this index, because those are not known completely, for example after a snapshot.
-    pub(crate) fn hide_from_watches(&mut self, index: u64) {
+    /// A snapshot has taken the place of the entries up to this index.
+    pub(crate) fn skip_to(&mut self, index: u64) {
+        self.hide_from_watches(index);
+        self.skipped_up_to = index;
+    }
+
+    /// Watches get no events up to this index, because those are not known completely.
+    fn hide_from_watches(&mut self, index: u64) {
         self.waiting.wake_all(index);
         self.complete_after = index;
     }
@@ -384,7 +395,7 @@ mod tests {
     fn history_reports_a_gap_after_a_snapshot() {
         let mut history = RecentEvents::default();
         history.add(5, 0, &events(1));
-        history.hide_from_watches(20);
+        history.skip_to(20);
         assert_eq!(indexes(&history, 5), None);
         assert_eq!(indexes(&history, 20), Some(vec![]));
         history.add(21, 0, &events(1));

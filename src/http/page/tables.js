@@ -92,6 +92,8 @@ function nameDetails(rows, requests, total) {
     list.append(...queue.slice(0, DETAILS_MAX).map(waiter => make("li", waiterText(waiter, known.get(waiter.queued_at)))));
     const title = isOneQueue ? `${report.waiters} waiting, the next one first:` : `${queue.length} waiting, the earliest first:`;
     parts.push(make("div", title), list);
+    const hidden = (isOneQueue ? report.waiters : queue.length) - list.children.length;
+    if (hidden > 0) parts.push(make("div", `and ${hidden} more`));
   } else {
     parts.push(make("div", "The queue is empty."));
   }

@@ -142,7 +142,8 @@ function showTimeline(events, isComplete, leases, isSure) {
   // A young cluster doesn't show an empty week.
   const known = [...events.slice(0, 1).map(event => event.time), ...(isComplete ? leases.map(([lease]) => lease.since) : [])];
   const start = Math.max(now - Number($("period").value), Math.min(...known.map(time => Date.parse(time)), now - 10_000));
-  const rows = chooseLanes(lanes(events, leases, start, now, isSure)).map(({ name, bars }) => {
+  const allLanes = lanes(events, leases, start, now, isSure);
+  const rows = chooseLanes(allLanes).map(({ name, bars }) => {
     const row = make("div", undefined, "lane"), track = make("div", undefined, "track");
     const stacked = stack(bars);
     const lastLevel = stacked.reduce((last, bar) => Math.max(last, bar.level ?? 0), 0);
@@ -166,14 +167,17 @@ function showTimeline(events, isComplete, leases, isSure) {
   const axis = make("div", undefined, "lane quiet"), times = make("div", undefined, "axis");
   times.append(make("span", new Date(start).toLocaleString()), make("span", "now"));
   axis.append(make("div"), times);
-  update($("timeline"), ...(rows.length ? [...rows, axis] : [make("p", "Nothing happened in this time.", "quiet")]));
+  const hidden = allLanes.size - rows.length;
+  const note = hidden ? `The timeline leaves out ${counted(hidden, "more name")}; filter by name to see others.`
+    : rows.length ? "" : isComplete ? "Nothing happened in this time." : "It is unknown what happened in this time.";
+  update($("timeline"), ...(rows.length ? [...rows, axis] : []), ...(note ? [make("p", note, "quiet")] : []));
 }
 
 // `leases` has the rows of each lease that the tables show. The shards of the `groups` get no lanes.
 function showHistory({ events: rows, complete, silent }, leases, groups, isSure) {
   const events = joinSets(rows);
   showTimeline(events.filter(event => !groups.has(groupOf(event))), complete, leases, isSure);
-  update($("missing"), (complete ? "" : "Only the latest events are shown; filter by name to see others. ")
+  update($("missing"), (complete ? "" : "Earlier events may be missing; filter by name, or choose a shorter time. ")
     + (silent.length ? `Without an answer from ${silent.map(shown).join(" and ")}, the requests that it refused are missing.` : ""));
 
   const failed = new Set(events.filter(isFailure).map(event => event.token));

@@ -15,7 +15,7 @@ when, by the clock of the leader at that time. Requests that got no lease are
 known only to the agent that was asked, so this asks all members. It also works
 without a majority. Each agent keeps about 8 MiB of events; with a data
 directory, also over restarts. If there are more, the latest 32 of each name
-stay longest.
+stay longest. If events may be missing, a line on standard error says so.
 
 Fields of --json, for each event: time, name, agent, index (in the Raft log),
 seen_by (the agent that saw an event that is not in the log), set (as in
@@ -48,7 +48,9 @@ pub(crate) async fn history(args: HistoryArgs) -> Result<(), CliError> {
         ));
     }
     if past.more {
-        print_error("only the latest events are shown; give a name, or a shorter --since");
+        print_error(
+            "earlier events may be missing, because agents keep and send only the latest; give a name, or a shorter --since",
+        );
     }
     Ok(())
 }
@@ -56,7 +58,10 @@ pub(crate) async fn history(args: HistoryArgs) -> Result<(), CliError> {
 fn print(past: &PastEvents, args: &HistoryArgs) -> Result<(), CliError> {
     if past.events.is_empty() {
         let subject = args.name.as_ref().map_or_else(|| "any lease".to_owned(), |name| format!("{name:?}"));
-        return output::print_line(&format!("nothing is known to have happened to {subject} since then"));
+        return output::print_line(&match past.more {
+            true => format!("it is unknown what has happened to {subject} since then"),
+            false => format!("nothing is known to have happened to {subject} since then"),
+        });
     }
     let mut table = Table::new(&["TIME", "NAME", "EVENT"]);
     for event in &past.events {

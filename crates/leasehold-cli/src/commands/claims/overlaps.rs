@@ -13,8 +13,6 @@ use super::{
     target::{Extent, fold},
 };
 
-/// How many leases, or waiters, are read below one prefix.
-const ROWS_MAX: usize = 20_000;
 /// How many names are read at the same time.
 const READS_MAX: usize = 32;
 
@@ -99,14 +97,14 @@ impl Overlaps {
     }
 }
 
-/// The leases whose names begin with the prefix, or the first [`ROWS_MAX`] of them.
+/// All leases whose names begin with the prefix. The cluster's memory budget limits them.
 pub(crate) async fn read_holders(client: &Client, prefix: &str) -> Result<Vec<Holder>, ReadError> {
     let mut rows: Vec<(Name, HolderInfo)> = Vec::new();
     loop {
         let after = rows.last().map(|(name, info)| (name, info.token));
         let (page, has_more) = client.leases(prefix, after, PAGE_MAX).await?;
         rows.extend(page);
-        if !has_more || rows.len() >= ROWS_MAX {
+        if !has_more {
             return Ok(rows.into_iter().map(|(name, info)| holder(&name, info)).collect());
         }
     }
@@ -122,7 +120,7 @@ pub(crate) async fn read_waiters(client: &Client, prefix: &str) -> Result<Vec<Wa
             page => page?,
         };
         rows.extend(page);
-        if !has_more || rows.len() >= ROWS_MAX {
+        if !has_more {
             return Ok(rows.into_iter().map(|(name, info)| waiter(&name, info)).collect());
         }
     }

@@ -238,14 +238,20 @@ fn for_people(spans: &[Span]) -> String {
 
 /// A user's text for people. Quotes show where it ends, if its punctuation looks like that of the message.
 fn as_typed(text: &str) -> String {
-    // A line break could forge a line of the message, and an escape sequence could control the terminal.
-    if text.contains(char::is_control) {
+    if text.contains(controls_layout) {
         format!("{text:?}")
     } else if parse::has_punctuation(text) {
         format!("\"{text}\"")
     } else {
         text.to_owned()
     }
+}
+
+/// A line break could forge a line of the message, an escape sequence could control the terminal, and a mark of
+/// direction could reverse the words after it.
+fn controls_layout(c: char) -> bool {
+    c.is_control()
+        || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 impl Span {

@@ -58,7 +58,9 @@ impl Diagnostic {
     pub fn quote_if_needed(text: impl fmt::Display) -> String {
         let text = text.to_string();
         let mut marks = OWNERS.into_iter().chain([BEFORE_CAUSE, VARIABLES_NOTE.trim()]);
-        if has_punctuation(&text) || text.contains(char::is_control) || marks.any(|mark| text.contains(mark))
+        if has_punctuation(&text)
+            || text.contains(super::controls_layout)
+            || marks.any(|mark| text.contains(mark))
         {
             return format!("{text:?}");
         }

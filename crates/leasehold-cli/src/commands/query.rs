@@ -79,7 +79,9 @@ pub(crate) async fn holder(args: HolderArgs) -> Result<(), CliError> {
     if let Some(delay) = &report.lock_delay {
         output::print_line(&format!(
             "the lease of {} (token {}) on {name:?} expired; its lock delay keeps others out for {:?}",
-            delay.agent, delay.token, delay.delay
+            escape(delay.agent.as_str()),
+            delay.token,
+            delay.delay
         ))?;
     }
     if let Some(run) = &report.last_run {

@@ -125,7 +125,7 @@ async fn revoke_and_report(
     let Some(next) = next.transpose()? else { return Ok(()) };
     if !json {
         for holder in &next {
-            let (agent, token) = (&holder.agent, holder.token);
+            let (agent, token) = (escape(holder.agent.as_str()), holder.token);
             let set = output::set_suffix(holder.set.as_ref());
             output::print_line(&format!("granted: {shown}, held by {agent} with token {token}{set}"))?;
         }
@@ -137,10 +137,13 @@ async fn revoke_and_report(
 }
 
 fn print_revoked(name: &Name, revoked: &[HolderInfo], to: Option<&AgentName>) -> Result<(), CliError> {
-    let (shown, next) =
-        (escape(name.as_str()), to.map_or_else(String::new, |to| format!(", will go to {to}")));
+    let (shown, next) = (
+        escape(name.as_str()),
+        to.map_or_else(String::new, |to| format!(", will go to {}", escape(to.as_str()))),
+    );
     revoked.iter().try_for_each(|HolderInfo { agent, token, set, .. }| {
         let set = set.as_ref().map_or_else(String::new, |set| format!(" {set}; the whole lease ends"));
+        let agent = escape(agent.as_str());
         output::print_line(&format!("revoked: {shown}, held by {agent} with token {token}{set}{next}"))
     })
 }

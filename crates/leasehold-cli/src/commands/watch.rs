@@ -119,14 +119,14 @@ fn change_lines(change: &Change, colour: bool) -> Vec<String> {
         ChangeKind::Granted { name, agent, token, .. } => line(name, &paint("granted", GREEN), agent, token),
         ChangeKind::Ended { name, agent, token, reason } => {
             let colour = if matches!(reason, EndReason::Released) { PLAIN } else { RED };
-            line(name, &paint(&reason.to_string(), colour), agent, token)
+            line(name, &paint(&escape(&reason.to_string()), colour), agent, token)
         }
         ChangeKind::Revoked { name, agent, token, by, reason, successor } => {
             let what = match successor {
                 Some(successor) => format!("being transferred to {successor} by {by} ({reason})"),
                 None => format!("being revoked by {by} ({reason})"),
             };
-            line(name, &paint(&what, YELLOW), agent, token)
+            line(name, &paint(&escape(&what), YELLOW), agent, token)
         }
         ChangeKind::Queued { name, agent } => {
             format!("{}  queued  {}", escape(name.as_str()), escape(agent.as_str()))

@@ -19,6 +19,27 @@ fn holder_reads_the_reason_of_a_revocation() {
 }
 
 #[test]
+fn name_or_reason_neither_reverses_nor_breaks_a_line() {
+    const ODD: &str = "a\u{202e}b\u{2028}c";
+    let cluster = Cluster::start_one(LONG_TTL);
+    let holder = cluster.run("x", "holder", &["--as", ODD]);
+    holder.wait_started();
+    let watch = Process::spawn(&mut cluster.command(&["watch", "x", "--current"]));
+    wait_for("the watch", || watch.stdout().find("held"));
+    let refusal = cluster.output(&["run", "x", "--no-wait", "--", "true"]).stderr;
+    let waiter = cluster.run("x", "waiter", &["--as", &format!("{ODD}2")]);
+    wait_for("the waiter's report", || waiter.process.stderr().find("held by"));
+
+    let revocation = cluster.output(&["revoke", "x", "--reason", ODD, "--as", ODD]).stdout;
+    let loss = holder.process.wait().stderr;
+    wait_for("the next grant", || watch.stdout().find("granted"));
+    let history = cluster.output(&["history", "x"]).stdout;
+    for text in [refusal, waiter.process.stderr(), revocation, loss, watch.stdout(), history] {
+        assert!(text.contains("u{202e}") && !text.contains(['\u{202e}', '\u{2028}']), "{text:?}");
+    }
+}
+
+#[test]
 fn path_is_neither_split_nor_translated() {
     let dir = tempfile::tempdir().unwrap();
     let [address] = free_addresses();

@@ -181,6 +181,7 @@ impl Search<'_> {
         let mut earlier = report.waiters.iter().take_while(|waiter| waiter.node != self.client.node());
         let WaiterInfo { agent, .. } =
             earlier.find(|waiter| waiter.set.is_none() && !fits(waiter.mode, held, outer.len()))?;
+        let agent = Diagnostic::quote_if_needed(agent);
         Some(
             Diagnostic::of(format!(
                 "{agent} is earlier in the queue, and waits for the `run` around this one, which waits for \

@@ -194,7 +194,8 @@ async fn flood_over_http_costs_nobody_a_lease() {
     let (agents, addresses) = start_agents(Quotas::default()).await;
     let mut http = Vec::new();
     for agent in &agents {
-        let listener = HttpApi::new(agent).token(HTTP_TOKEN).listen("127.0.0.1:0").await.unwrap();
+        let listener =
+            HttpApi::new(agent).token(HTTP_TOKEN).danger_open_reads().listen("127.0.0.1:0").await.unwrap();
         http.push(listener.address());
         tokio::spawn(listener.run());
     }

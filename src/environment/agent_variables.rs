@@ -10,8 +10,17 @@ use crate::{config, types::map_of};
 
 /// The settings that don't matter to an agent of `local::PerHost`.
 const IGNORED: [&str; 6] = ["CONNECT", "LOCAL", "LOCAL_DIR", "LOG_FORMAT", "TICKET", "TICKET_FILE"];
-const PATHS: [&str; 8] =
-    ["CONFIG", "DATA_DIR", "HTTP_TOKEN_FILE", "PERMISSIONS", "SECRET_FILE", "TLS_CA", "TLS_CERT", "TLS_KEY"];
+const PATHS: [&str; 9] = [
+    "CONFIG",
+    "DATA_DIR",
+    "HTTP_READER_TOKEN_FILE",
+    "HTTP_TOKEN_FILE",
+    "PERMISSIONS",
+    "SECRET_FILE",
+    "TLS_CA",
+    "TLS_CERT",
+    "TLS_KEY",
+];
 
 /// The settings of an agent in the environment, unchecked.
 pub(crate) struct AgentVariables {

@@ -29,7 +29,7 @@ impl AgentBuilder {
     /// not set, and an [unknown](crate::environment::unknown_variables) one gets a warning in the log. Paths are used as
     /// they are written: unlike the CLI, this expands no `~` and no variable in them.
     ///
-    /// `LEASEHOLD_HTTP`, `LEASEHOLD_HTTP_TOKEN_FILE`, `LEASEHOLD_LOG_FORMAT` and `LEASEHOLD_CONFIG` have no effect here, and get a warning.
+    /// The variables for HTTP, `LEASEHOLD_LOG_FORMAT` and `LEASEHOLD_CONFIG` have no effect here, and get a warning.
     ///
     /// ```no_run
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {

@@ -23,6 +23,7 @@ pub(super) const SETTINGS: &[&str] = &[
     "CONFIG",
     "CONNECT",
     "DANGER_FIXED_MEMBERSHIP",
+    "DANGER_OPEN_READS",
     "DANGER_PLAINTEXT",
     "DATA_DIR",
     "DEAD_AFTER",
@@ -31,6 +32,7 @@ pub(super) const SETTINGS: &[&str] = &[
     "FORGET_AFTER",
     "FOUNDER",
     "HTTP",
+    "HTTP_READER_TOKEN_FILE",
     "HTTP_TOKEN_FILE",
     "JOIN",
     "LAN",
@@ -117,7 +119,9 @@ fn unknown_names() -> Vec<String> {
 pub fn unread_agent_variables(http_call: &str) -> Vec<String> {
     let remedies = [
         ("CONFIG", "give each setting in a variable of its own"),
+        ("DANGER_OPEN_READS", &format!("give that setting to {http_call}")),
         ("HTTP", &format!("to open the port, use {http_call}")),
+        ("HTTP_READER_TOKEN_FILE", &format!("give a bearer token to {http_call}")),
         ("HTTP_TOKEN_FILE", &format!("give the bearer token to {http_call}")),
         ("LOG_FORMAT", "set the format in the program's own logging"),
     ];

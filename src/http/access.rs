@@ -12,11 +12,14 @@
 //! # The rules
 //!
 //! - A request that changes something needs the token, which no other page has, or a certificate.
+//! - If the agent has TLS, permissions or a token, reading needs credentials, too. Loopback is no protection then: it
+//!   admits every user of the machine, and every caller of a proxy there. Only the metrics stay open on this machine.
+//! - An agent without any of them trusts its machine, as on its own port, but no other machine.
 //! - A request from a page of another origin is refused. Otherwise a page could use the certificate of the browser.
-//! - Without either of them, the `Host` must be an IP address, `localhost` or a permitted name. After a rebinding, it is the
+//! - Without credentials, the `Host` must be an IP address, `localhost` or a permitted name. After a rebinding, it is the
 //!   name of the page. HTTP/2 has no `Host`: there, the authority of the request's URI counts.
-//! - A router in a program's own server doesn't know who can reach it. If it has a token, a caller with an address other than
-//!   loopback needs that token for reads, too. Only the server can tell that address: a header proves nothing.
+//!
+//! Only the server can tell the [`Source`] of a request: a header proves nothing.
 //!
 //! A person gives a browser the token as a password (`Authorization: Basic`). The browser then adds it to requests by
 //! itself, so it counts only for reading.
@@ -54,12 +57,33 @@ use crate::{
 pub(super) struct AccessRules {
     /// A token that may use every lease.
     pub(super) token: Option<String>,
-    /// Whether reads need a token or a certificate, too.
-    pub(super) protects_reads: bool,
+    pub(super) reads: Reads,
     /// Names that are permitted as the `Host`.
     pub(super) hosts: Vec<String>,
-    /// Whether this library's listener serves the routes. It has chosen the rules by its address.
-    pub(super) has_own_listener: bool,
+}
+
+/// The reads that need no credentials.
+#[derive(Default, Clone, Copy)]
+pub(super) enum Reads {
+    /// Those that the module's documentation names.
+    #[default]
+    Usual,
+    /// None.
+    Protected,
+    /// All on this machine, and all in a program's own server.
+    Open,
+}
+
+/// Where a request comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Source {
+    ThisMachine,
+    /// Another machine, at a port of this library.
+    Network,
+    /// Another machine, at a program's own server.
+    NetworkOfProgram,
+    /// A program's own server doesn't tell the addresses of its callers.
+    Unknown,
 }
 
 /// The sender of an accepted request.
@@ -81,13 +105,14 @@ impl HttpCaller {
 pub(super) async fn check(State(shared): State<Arc<Shared>>, mut request: Request, next: Next) -> Response {
     let (method, headers) = (request.method().clone(), request.headers().clone());
     let host = host_of(&headers, request.uri()).to_owned();
-    // Only this library's listener adds these.
-    let of_connection = request.extensions().get::<Arc<AccessRules>>().cloned();
-    let access = of_connection.as_deref().unwrap_or(&shared.access);
+    let access = &shared.access;
+    // Only this library's listener adds it.
     let certified = request.extensions().get::<Arc<PeerIdentity>>().cloned();
-    let is_remote = is_remote_caller_of_mount(&shared, &mut request).await;
+    let source = source_of(&mut request).await;
+    let is_for_metrics = request.uri().path() == "/metrics";
     let check = |permissions: &Permissions| {
-        access.check(&method, &host, &headers, certified.as_deref(), is_remote, permissions)
+        let is_open = is_open_to(&shared, source, is_for_metrics, permissions);
+        access.check(&method, &host, &headers, certified.as_deref(), is_open, permissions)
     };
     let permissions = &shared.agent.security().permissions;
     let caller = match check(&permissions.get()) {
@@ -117,28 +142,40 @@ pub(super) async fn check(State(shared): State<Arc<Shared>>, mut request: Reques
     }
 }
 
-/// Whether a mounted router without protected reads is called from another machine. Warns once if such callers can read.
-async fn is_remote_caller_of_mount(shared: &Shared, request: &mut Request) -> bool {
-    if shared.access.has_own_listener || shared.access.protects_reads {
-        return false;
+async fn source_of(request: &mut Request) -> Source {
+    // Only this library's listener adds it.
+    if let Some(source) = request.extensions().get::<Source>() {
+        return *source;
     }
-
-    let address = request.extract_parts::<ConnectInfo<SocketAddr>>().await.ok();
-    let cause = match address {
-        Some(address) if address.ip().to_canonical().is_loopback() => return false,
-        Some(_) if shared.access.has_tokens(&shared.agent.security().permissions.get()) => return true,
-        Some(_) => "it has no bearer token",
-        // The server may listen only on loopback, where reads need no token.
-        None => "its server doesn't tell the addresses of callers",
-    };
-
-    if !shared.has_warned_of_readers.swap(true, Ordering::Relaxed) {
-        tracing::warn!(
-            "every host that reaches this HTTP router can read all leases, holders and metadata: {cause}; call \
-             HttpApi::protect_reads, and give readers the bearer token (HttpApi::token)"
-        );
+    match request.extract_parts::<ConnectInfo<SocketAddr>>().await {
+        Ok(address) if address.ip().to_canonical().is_loopback() => Source::ThisMachine,
+        Ok(_) => Source::NetworkOfProgram,
+        Err(_) => Source::Unknown,
     }
-    address.is_some()
+}
+
+/// Whether a read needs no credentials.
+fn is_open_to(shared: &Shared, source: Source, is_for_metrics: bool, permissions: &Permissions) -> bool {
+    let has_credentials = shared.agent.security().is_tls()
+        || shared.access.token.is_some()
+        || *permissions != Permissions::default();
+
+    match (shared.access.reads, source) {
+        (Reads::Protected, _) | (_, Source::Network) | (Reads::Usual, Source::NetworkOfProgram) => false,
+        (Reads::Open, _) => true,
+        (Reads::Usual, Source::ThisMachine) => is_for_metrics || !has_credentials,
+        (Reads::Usual, Source::Unknown) if has_credentials => false,
+        // The server may listen only on loopback, as such an agent does.
+        (Reads::Usual, Source::Unknown) => {
+            if !shared.has_warned_of_readers.swap(true, Ordering::Relaxed) {
+                tracing::warn!(
+                    "every host that reaches this HTTP router can read all leases, holders and metadata, because \
+                     it has no bearer token; set one with HttpApi::token"
+                );
+            }
+            true
+        }
+    }
 }
 
 impl AccessRules {
@@ -152,7 +189,7 @@ impl AccessRules {
         host: &str,
         headers: &HeaderMap,
         certified: Option<&PeerIdentity>,
-        is_remote: bool,
+        is_open: bool,
         permissions: &Permissions,
     ) -> Result<HttpCaller, Problem> {
         if let Some(origin) = headers.get(ORIGIN)
@@ -178,10 +215,17 @@ impl AccessRules {
                 let rights = certified.rights(permissions).map_err(Problem::denied)?;
                 (rights, Some(certified.name.clone()))
             }
-            (_, None) if self.protects_reads || has_tokens && (is_remote || !is_read) => {
+            (_, None) if has_tokens && !(is_read && is_open) => {
                 return Err(Problem::unauthorized(
                     "this request needs a token, or over TLS a certificate of the cluster; send \
                      `Authorization: Bearer TOKEN`",
+                ));
+            }
+            (_, None) if !is_open => {
+                return Err(Problem::unauthorized(
+                    "this request needs a token, or over TLS a certificate of the cluster, and this agent has no \
+                     token; start it with one (--http-token-file or --http-reader-token-file, HttpApi::token, or \
+                     serve_http(token=...) in Python)",
                 ));
             }
             (_, None) if !is_read => {
@@ -246,7 +290,7 @@ fn why_refused(header: &[u8]) -> &'static str {
     match basic_password(header) {
         Some(_) => {
             "a password counts only for reading, and only if it is a token of this agent; if it is the password \
-             of a proxy, let the proxy drop the header `Authorization`, or send `Authorization: Bearer TOKEN`"
+             of a proxy, let the proxy replace the header `Authorization` by `Bearer TOKEN`"
         }
         None => {
             "the token is wrong; send `Authorization: Bearer TOKEN`, and check that no proxy puts its own \
@@ -264,7 +308,7 @@ mod tests {
 
     const TOKEN: &str = "0123456789abcdef";
 
-    /// The status for a request with these headers; 200 if it is accepted.
+    /// The status for a request with these headers, if reads are open; 200 if it is accepted.
     fn status(rules: &AccessRules, method: Method, headers: &[(HeaderName, &str)]) -> u16 {
         let headers = headers.iter().map(|(name, value)| (name.clone(), value.parse().unwrap())).collect();
         let caller = rules.check(
@@ -272,7 +316,7 @@ mod tests {
             host_of(&headers, &Uri::default()),
             &headers,
             None,
-            false,
+            true,
             &Permissions::default(),
         );
         caller.map_or_else(|refusal| refusal.into_response().status(), |_| StatusCode::OK).as_u16()
@@ -296,14 +340,11 @@ mod tests {
                 assert_eq!(status(&with, method, &[host.clone(), (AUTHORIZATION, wrong)]), 401, "{wrong}");
             }
         }
-        let protected = AccessRules { protects_reads: true, ..with };
-        assert_eq!(status(&protected, Method::GET, std::slice::from_ref(&host)), 401);
-        assert_eq!(status(&protected, Method::GET, &[host, (AUTHORIZATION, &bearer)]), 200);
     }
 
     #[test]
     fn certificate_or_named_token_decides_what_a_request_may_do() {
-        let rules = AccessRules { protects_reads: true, ..AccessRules::default() };
+        let rules = AccessRules::default();
         let leases =
             LeasePermissions { acquire: vec!["orders/*".parse().unwrap()], ..LeasePermissions::default() };
         let name: AgentName = "billing".parse().unwrap();

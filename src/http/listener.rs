@@ -33,6 +33,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::{
     HttpApi, Problem,
+    access::Source,
     connections::{Connection, Connections},
 };
 use crate::{
@@ -126,7 +127,7 @@ pub struct HttpListener {
 }
 
 impl HttpListener {
-    pub(super) async fn open(mut api: HttpApi, address: &str) -> Result<Self, HttpError> {
+    pub(super) async fn open(api: HttpApi, address: &str) -> Result<Self, HttpError> {
         let failed = |source| HttpError::Bind { address: address.to_owned(), source };
         let listener =
             TcpListener::bind(crate::config::without_missing_ipv6(address)).await.map_err(failed)?;
@@ -143,16 +144,15 @@ impl HttpListener {
                 return Err(HttpError::NoToken { address });
             }
         }
-        let localhost_rules = (!is_local && security.has_only_secret()).then(|| Arc::new(api.access.clone()));
+        let accepts_tunnels = !is_local && security.has_only_secret();
         let permits_plaintext = api.plaintext && security.also_speaks_plaintext();
-        api.access.protects_reads |= !is_local;
-        api.access.has_own_listener = true;
         if is_local {
             security.tls = None;
         }
         let not_found = || async { Problem::not_found("see /v1/openapi.json for all paths") };
         let router = api.router().fallback(not_found);
-        let localhost_router = localhost_rules.map(|rules| router.clone().layer(Extension(rules)));
+        let localhost_router = accepts_tunnels.then(|| router.clone().layer(Extension(Source::ThisMachine)));
+        let router = router.layer(Extension(if is_local { Source::ThisMachine } else { Source::Network }));
         Ok(Self { listener, address, router, localhost_router, permits_plaintext, security })
     }
 

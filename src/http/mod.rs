@@ -1,7 +1,7 @@
 //! An HTTP interface for an agent (feature `http`): leases for programs in any language, health checks and metrics.
 //!
-//! [`HttpApi::router`] is a router to mount into your own [axum](https://docs.rs/axum) server; call [`HttpApi::protect_reads`]
-//! before it. [`HttpApi::listen`] opens a port of its own, as `leasehold agent --http` does.
+//! [`HttpApi::router`] is a router to mount into your own [axum](https://docs.rs/axum) server.
+//! [`HttpApi::listen`] opens a port of its own, as `leasehold agent --http` does.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -10,7 +10,6 @@
 //! #     .network(&network).start().await?;
 //! use leasehold::http::HttpApi;
 //!
-//! // Reads need no bearer token here, because only this machine can reach the address.
 //! let listener = HttpApi::new(&agent).token("a-long-random-secret").listen("127.0.0.1:0").await?;
 //! println!("http://{}/v1/leases", listener.address());
 //!
@@ -103,7 +102,11 @@ use axum::{
 use tokio::sync::Semaphore;
 
 pub use self::listener::{HttpError, HttpListener};
-use self::{access::AccessRules, problem::Problem, queues::QueueHistory};
+use self::{
+    access::{AccessRules, Reads},
+    problem::Problem,
+    queues::QueueHistory,
+};
 use crate::{
     agent::Agent,
     runtime,
@@ -117,8 +120,9 @@ type RenderMetrics = Arc<dyn Fn() -> String + Send + Sync>;
 ///
 /// | setting | default | |
 /// | --- | --- | --- |
-/// | [`token`](Self::token) | none: it only reads | the bearer token for requests that change something |
-/// | [`protect_reads`](Self::protect_reads) | reads need no bearer token on loopback, and [in some servers](Self::router) | whether reads need it, too |
+/// | [`token`](Self::token) | none: it only reads | the bearer token |
+/// | [`protect_reads`](Self::protect_reads) | `/metrics` is open on this machine | closes that, too |
+/// | [`danger_open_reads`](Self::danger_open_reads) | with TLS, permissions or a bearer token, reads need credentials | lets others read |
 /// | [`allow_host`](Self::allow_host) | IP addresses and `localhost` | a name under which browsers may reach it |
 /// | [`metrics`](Self::metrics) | none | the content of `/metrics` |
 /// | [`danger_plaintext`](Self::danger_plaintext) | loopback only | listens on other addresses without certificates |
@@ -156,8 +160,8 @@ impl HttpApi {
         Self { agent: agent.clone(), access: AccessRules::default(), metrics: None, plaintext: false }
     }
 
-    /// The bearer token that requests must have to change something, as `Authorization: Bearer TOKEN`. Without it, and without a
-    /// certificate, all such requests are refused.
+    /// The bearer token that requests must have, as `Authorization: Bearer TOKEN`. Without it, and without a certificate,
+    /// no request can change something.
     ///
     /// A process with the bearer token can acquire leases under any name, so use a long random text. An empty text counts as none.
     pub fn token(mut self, token: impl Into<String>) -> Self {
@@ -165,10 +169,18 @@ impl HttpApi {
         self
     }
 
-    /// Makes all requests need the bearer token, except `/livez` and `/readyz`. A [listener](Self::listen) that other machines
-    /// can reach always does this for them.
+    /// Makes all requests need credentials, except those for `/livez`, `/readyz` and `/v1/openapi.json`. Use it behind a
+    /// proxy on this machine, whose callers could otherwise read `/metrics`.
     pub fn protect_reads(mut self) -> Self {
-        self.access.protects_reads = true;
+        self.access.reads = Reads::Protected;
+        self
+    }
+
+    /// **Danger.** Lets callers without credentials read all leases, holders and metadata, whatever the permissions. For
+    /// a [listener](Self::listen), those are all users of this machine, and the callers of a proxy there. For a
+    /// [router](Self::router), they are all callers that your server lets through.
+    pub fn danger_open_reads(mut self) -> Self {
+        self.access.reads = Reads::Open;
         self
     }
 
@@ -200,18 +212,14 @@ impl HttpApi {
     ///
     /// ```
     /// # fn routes(agent: &leasehold::Agent, bearer_token: &str) -> axum::Router {
-    /// let api = leasehold::http::HttpApi::new(agent).token(bearer_token).protect_reads();
+    /// let api = leasehold::http::HttpApi::new(agent).token(bearer_token);
     /// axum::Router::new().nest("/leasehold", api.router())
     /// # }
     /// ```
     ///
-    /// Hazard: without [`protect_reads`](Self::protect_reads), these callers need no bearer token to read all leases, holders and
-    /// metadata:
-    ///
-    /// | the router | who can read |
-    /// | --- | --- |
-    /// | has a bearer token, and gets a [`ConnectInfo`](axum::extract::ConnectInfo) with a `SocketAddr` from your server | callers on loopback, and so all callers of a proxy on this machine |
-    /// | lacks either | every caller; the router warns once |
+    /// If the agent has TLS, permissions or a bearer token, reading needs credentials. Without any of them, callers on
+    /// loopback can read. The router knows them by the [`ConnectInfo`](axum::extract::ConnectInfo) with a `SocketAddr`
+    /// from your server. Hazard: if that is missing, too, every caller can read, and the router warns once.
     ///
     /// Your server limits the number of connections, and the time and size of a request's header. The routes limit the rest.
     /// They work with HTTP/1 and HTTP/2.
@@ -236,10 +244,10 @@ impl HttpApi {
 
     /// Opens a port. [`HttpListener::run`] then answers the requests.
     ///
-    /// On a loopback address, there is no TLS. On any other address, the port uses the certificates of the agent. Then each
-    /// request needs a certificate of the cluster or a bearer token, except those for `/livez` and `/readyz`. If the agent
-    /// has a secret instead of certificates, connections from and to localhost, such as those of a port-forward, are treated
-    /// as on a loopback address.
+    /// On a loopback address, there is no TLS. On any other address, the port uses the certificates of the agent. If the
+    /// agent has a secret instead of certificates, connections from and to localhost, such as those of a port-forward, are
+    /// treated as on a loopback address. [HTTP access](crate::operations::tls#http-access) says which requests need
+    /// credentials.
     ///
     /// # Errors
     /// [`HttpError`] if the port can't be opened, or if other machines can reach it and a setting for that is missing.
@@ -257,9 +265,13 @@ impl fmt::Debug for HttpApi {
 /// Paths with their handlers. A test compares them with the OpenAPI document.
 type Routes = Vec<(&'static str, MethodRouter<Arc<Shared>>)>;
 
-/// Routes without any check, for probes that know neither a token nor a host.
+/// Routes without any check, for probes and generators that know neither a token nor a host.
 fn open_routes() -> Routes {
-    vec![("/livez", get(health::livez)), ("/readyz", get(health::readyz))]
+    vec![
+        ("/livez", get(health::livez)),
+        ("/readyz", get(health::readyz)),
+        ("/v1/openapi.json", get(queries::openapi)),
+    ]
 }
 
 /// Routes behind [`access::check`].
@@ -278,7 +290,6 @@ fn checked_routes() -> Routes {
         ("/v1/acquire", post(leases::acquire)),
         ("/v1/renew", post(leases::renew)),
         ("/v1/release", post(leases::release)),
-        ("/v1/openapi.json", get(queries::openapi)),
     ]
 }
 

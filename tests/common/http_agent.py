@@ -19,6 +19,7 @@ class HttpAgent:
         (self.address,) = free_addresses(1)
         self.url = f"http://{self.address}"
         self.token = secrets.token_hex(16)
+        self.url_with_password = f"http://me:{self.token}@{self.address}"
         port = int(self.address.rpartition(":")[2])
         self.http = stack.enter_context(closing(HttpClient(None, port, self.token)))
 

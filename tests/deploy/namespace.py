@@ -57,7 +57,9 @@ class Namespace:
         self.kubectl("create", "namespace", self.name)
         self.kubectl("label", "namespace", self.name, "pod-security.kubernetes.io/enforce=restricted")
         self.kubectl("config", "set-context", "--current", "--namespace", self.name)
-        self.shell(documented("deployment.md", HEADINGS["embedded" if self.app == "app" else "memory"]).splitlines()[0])
+        recipe = documented("deployment.md", HEADINGS["embedded" if self.app == "app" else "memory"])
+        for create_secret in recipe.splitlines()[:-1]:
+            self.shell(create_secret)
         self.holders = Holders(self.addresses if self.app == "app" else dict)
 
     def kubectl(self, *args, **options):

@@ -4,7 +4,8 @@ import json
 import os
 import shlex
 import subprocess
-from urllib.request import urlopen
+from base64 import b64encode
+from urllib.request import Request, urlopen
 
 import pytest
 from namespace import HEADINGS, MISSING_IMAGE, RECOVERY_S, Namespace
@@ -67,12 +68,16 @@ def test_stateful_set_shows_its_dashboard_and_scales(stateful_set):
     stateful_set.apply("memory")
     token = stateful_set.settle("the first start")
 
-    command = shlex.split(documented("deployment.md", "The dashboard of a StatefulSet"))
+    print_password, port_forward = documented("deployment.md", "The dashboard of a StatefulSet").splitlines()
+    password = subprocess.check_output(print_password, shell=True, env=stateful_set.environment).strip()
+    headers = {"Authorization": f"Basic {b64encode(b'me:' + password).decode()}"}
+    command = shlex.split(port_forward)
     with subprocess.Popen(command, env=stateful_set.environment, stdout=subprocess.PIPE) as forward:
         try:
             assert b"Forwarding" in forward.stdout.readline()
             for path, text in [("", "<html"), ("v1/members", "leasehold-2"), ("v1/history?name=orders", str(token))]:
-                assert text in urlopen(f"http://localhost:8080/{path}", timeout=60).read().decode()
+                request = Request(f"http://localhost:8080/{path}", headers=headers)
+                assert text in urlopen(request, timeout=60).read().decode()
         finally:
             forward.terminate()
 

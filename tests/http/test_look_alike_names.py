@@ -34,7 +34,7 @@ def test_page_tells_look_alike_names_apart(agent: HttpAgent) -> None:
     with sync_playwright() as playwright:
         page = playwright.chromium.launch(executable_path=tool("chromium")).new_page()
         expect.set_options(timeout=TIMEOUT_S * 1000)
-        page.goto(agent.url)
+        page.goto(agent.url_with_password)
         expect(page.locator("#leases button")).to_have_count(len(SHOWN))
         expected = sorted(SHOWN.values())
         assert sorted(page.locator("#leases button").all_inner_texts()) == expected

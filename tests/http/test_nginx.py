@@ -1,8 +1,9 @@
-"""A watch behind nginx, which has no other setting than `proxy_pass`."""
+"""An agent behind nginx, which has no other settings than those in the manual."""
 
 from __future__ import annotations
 
 import json
+import re
 import socket
 import time
 from collections.abc import Iterator
@@ -22,10 +23,11 @@ def nginx(agent: HttpAgent, tmp_path: Path) -> str:
     (address,) = free_addresses(1)
     # The default folders need root.
     folders = "".join(f"{kind}_temp_path {kind};" for kind in ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"])
+    manual = (Path(__file__).parents[2] / "docs/http.md").read_text()
+    locations = " ".join(re.findall(r"^location .*", manual, re.M)).replace("http://127.0.0.1:7180", agent.url)
     (tmp_path / "nginx.conf").write_text(
         "daemon off; master_process off; pid nginx.pid; events {}"
-        f"http {{ access_log off; {folders} "
-        f"server {{ listen {address}; location / {{ proxy_pass {agent.url}; }} }} }}"
+        f"http {{ access_log off; {folders} server {{ listen {address}; {locations} }} }}"
     )
     command = [tool("nginx"), "-p", tmp_path, "-c", "nginx.conf", "-e", "stderr"]
     server = Process(agent.cluster.stack, tmp_path / "nginx", *command)
@@ -61,17 +63,24 @@ def next_block(stream: HTTPResponse) -> dict[str, str]:
 
 
 def test_event_arrives_while_the_watch_is_open(agent: HttpAgent, nginx: str) -> None:
-    with watch(nginx, {}) as stream:
+    with watch(nginx, agent.http.headers) as stream:
         assert next_block(stream).keys() == {"id"}
         agent.acquire("ada", name="orders/eu")
         assert json.loads(next_block(stream)["data"])["name"] == "orders/eu"
 
 
 def test_watch_that_is_cut_before_its_first_event_misses_nothing(agent: HttpAgent, nginx: str) -> None:
-    with watch(nginx, {}) as stream:
+    with watch(nginx, agent.http.headers) as stream:
         start = next_block(stream)
     agent.acquire("ada", name="orders/eu")
-    with watch(nginx, {"Last-Event-ID": start["id"]}) as stream:
+    with watch(nginx, agent.http.headers | {"Last-Event-ID": start["id"]}) as stream:
         assert next_block(stream) == start
         event = json.loads(next_block(stream)["data"])
     assert (event["event"], event["name"]) == ("granted", "orders/eu")
+
+
+@pytest.mark.parametrize(("path", "status"), [("/", 401), ("/v1/leases", 401), ("/metrics", 403), ("/readyz", 200)])
+def test_caller_without_the_bearer_token_gets_only_the_probes(nginx: str, path: str, status: int) -> None:
+    with closing(HTTPConnection(nginx, timeout=TIMEOUT_S)) as connection:
+        connection.request("GET", path)
+        assert connection.getresponse().status == status

@@ -147,7 +147,7 @@ def test_page_has_one_entry_for_a_set_and_shows_who_waits_for_it(page: Page, age
     agent.queue("dan", name="src/main.rs")
     agent.queue("eve", any_of=["gpu/0", "gpu/1"])
     agent.queue("fay", names=["free/1", "free/2"], subtrees=["tests"])
-    page.goto(agent.url)
+    page.goto(agent.url_with_password)
 
     data, source = "data/000, data/001, data/002 and 253 more", f"{markup}, subtree src"
     expect(column(page, "leases", "Name")).to_have_text([source, data, "gpu/0", "gpu/1", "tests/a.py"])
@@ -186,7 +186,7 @@ def test_page_shows_failing_shards_and_workers(page: Page, agent: HttpAgent) -> 
     ]):
         metadata = f'{{"shards":8,"worker":"{number}","rules":2,{status}}}'
         agent.acquire(name, name="orders/shards/workers", mode="shared", metadata=metadata)
-    page.goto(agent.url)
+    page.goto(agent.url_with_password)
 
     expect(column(page, "groups", "Workers")).to_have_text(["4, 1 waiting"])
     failures = ["every shard at eve", "1 shard at every worker: 2", "1 shard at some workers: 7"]
@@ -208,7 +208,7 @@ def test_page_sums_up_a_shard_group(page: Page, agent: HttpAgent) -> None:
         for shard in shards:
             agent.acquire(name, name=f"orders/shards/{shard}", metadata=metadata)
     agent.acquire("ada", name="no-group/shards/workers", mode="shared", metadata="null")
-    page.goto(agent.url)
+    page.goto(agent.url_with_password)
 
     cells = ["orders", "40", "3", "0 to 20", "3 shards: 37\u201339", "none"]
     expect(page.locator("#groups td")).to_have_text(cells)
@@ -226,7 +226,7 @@ def test_members_and_contended_leases_come_before_thousands_of_others(page: Page
         list(threads.map(lambda number: agent.acquire("ada", name=f"job/{number:04}"), range(2_000)))
     agent.acquire("bob", name="zebra")
     agent.queue("carol", names=["zebra", "zoo"])
-    page.goto(agent.url)
+    page.goto(agent.url_with_password)
 
     def expect_contended_on_the_first_screen() -> None:
         expect(column(page, "contended", "Name")).to_have_text(["zebra", "zoo"])
@@ -259,7 +259,7 @@ def test_members_and_contended_leases_come_before_thousands_of_others(page: Page
 def test_failed_job_is_not_green(page: Page, agent: HttpAgent) -> None:
     for name, exit_code in [("backup", 3), ("report", 0)]:
         agent.release(agent.acquire("cron", name=name, once_per_ms=3_600_000), exit_code)
-    page.goto(agent.url)
+    page.goto(agent.url_with_password)
 
     def is_green(element: Locator, css_property: str) -> bool:
         color = element.evaluate("(element, name) => getComputedStyle(element).getPropertyValue(name)", css_property)
@@ -277,7 +277,7 @@ def test_simultaneous_leases_do_not_cover_each_other(page: Page, agent: HttpAgen
     for number in range(10):
         agent.acquire(f"reader-{number}", name="catalog", mode="shared")
     agent.queue("writer", name="catalog")
-    page.goto(agent.url)
+    page.goto(agent.url_with_password)
     expect(page.locator("#timeline .bar.waiting")).to_have_count(1)
     track, *bars = page.evaluate(
         "[...document.querySelectorAll('#timeline .track, #timeline .bar')].map(it => it.getBoundingClientRect())"
@@ -294,7 +294,7 @@ def green_parts(page: Page) -> Locator:
 
 def test_page_is_not_green_while_its_agent_hangs(page: Page, agent: HttpAgent) -> None:
     agent.acquire("ada", name="orders")
-    page.goto(agent.url)
+    page.goto(agent.url_with_password)
     expect(green_parts(page)).to_have_count(3)
     page.locator("body").select_text()
 
@@ -313,7 +313,7 @@ def test_page_is_not_green_while_its_agent_hangs(page: Page, agent: HttpAgent) -
 
 
 def test_page_is_not_green_after_an_error(page: Page, agent: HttpAgent) -> None:
-    page.goto(agent.url)
+    page.goto(agent.url_with_password)
     for path, status, body, alert, green_count in [
         ("**/*", 502, "<h1>Bad Gateway</h1>", "status 502", 0),
         ("**/*", 200, "<h1>Log in</h1>", "any proxy", 0),
@@ -330,7 +330,7 @@ def test_page_is_not_green_after_an_error(page: Page, agent: HttpAgent) -> None:
 
 
 def test_hidden_page_does_not_stay_green(page: Page, agent: HttpAgent) -> None:
-    page.goto(agent.url)
+    page.goto(agent.url_with_password)
     expect(green_parts(page)).to_have_count(3)
 
     # A browser without a screen hides no tab.
@@ -352,7 +352,7 @@ def select(element: Locator, text: str) -> None:
 
 def test_refresh_keeps_the_selected_text(page: Page, agent: HttpAgent) -> None:
     agent.acquire("ada", name="orders")
-    page.goto(agent.url)
+    page.goto(agent.url_with_password)
     button = page.locator("#leases").get_by_role("button", name="orders")
     button.click()
 
@@ -382,10 +382,23 @@ def test_selection_follows_a_row_that_changes_its_place(page: Page, agent: HttpA
     for holder, name in [("ada", "a"), ("bob", "b")]:
         agent.acquire(holder, name=name)
         agent.queue("first", name=name)
-    page.goto(agent.url)
+    page.goto(agent.url_with_password)
     select(page.locator("#contended span", has_text="bob"), "bob")
 
     for name, holders in [("b", ["bob", "ada"]), ("a", ["ada", "bob"])]:
         agent.queue("second", name=name)
         expect(column(page, "contended", "Holder")).to_have_text(holders)
         assert page.evaluate("String(getSelection())") == "bob"
+
+
+def test_page_counts_the_names_and_waiters_that_it_leaves_out(page: Page, agent: HttpAgent) -> None:
+    for number in range(33):
+        agent.acquire("ada", name=f"job/{number:02}")
+    for number in range(52):
+        agent.queue(f"waiter-{number}", name="job/00")
+    page.goto(agent.url_with_password)
+
+    expect(page.locator("#timeline")).to_contain_text("leaves out 3 more names")
+    page.locator("#leases").get_by_role("button", name="job/00").click()
+    expect(page.locator(".details li")).to_have_count(50)
+    expect(page.locator(".details")).to_contain_text("and 2 more")

@@ -1,8 +1,11 @@
-"""A real Prometheus with the shipped alert rules monitors embedded agents. `.ci/python --all` installs it."""
+"""A real Prometheus with the shipped alert rules monitors agents. `.ci/python --all` installs it."""
 
 from __future__ import annotations
 
 import json
+import os
+import re
+import secrets
 import shutil
 import subprocess
 import time
@@ -13,9 +16,10 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from conftest import QUIET, Program, free_addresses, wait_until
+from conftest import QUIET, Program, command_line, free_addresses, wait_until
 
-RULES = Path(__file__).parents[3] / "deploy/prometheus/alerts.yml"
+ROOT = Path(__file__).parents[3]
+RULES = ROOT / "deploy/prometheus/alerts.yml"
 SERVICE = """
 import leasehold, sys
 name, listen, discover, http = sys.argv[1:]
@@ -32,6 +36,10 @@ def start_prometheus(address: str, targets: list[str], folder: Path) -> subproce
         "scrape_configs": [{"job_name": "leasehold", "static_configs": [{"targets": targets}]}],
     }
     (folder / "prometheus.yml").write_text(json.dumps(settings))
+    return run_prometheus(address, folder)
+
+
+def run_prometheus(address: str, folder: Path) -> subprocess.Popen[bytes]:
     flags = ["--config.file=prometheus.yml", "--storage.tsdb.path=data", f"--web.listen-address={address}"]
     return subprocess.Popen(["prometheus", *flags], cwd=folder)
 
@@ -73,3 +81,32 @@ def test_alert_fires_when_two_of_three_agents_are_killed(tmp_path: Path) -> None
         wait_until(lambda: query(address, 'ALERTS{alertname="LeaseholdNoLeader", alertstate="firing"}'))
         survivors = wait_until(lambda: query(address, "leasehold_ready == 0"))
         assert [labels["agent"] for labels in survivors] == [leader["agent"]]
+
+
+@pytest.mark.skipif(not shutil.which("prometheus"), reason="needs the program prometheus")
+def test_manual_scrapes_an_agent_with_the_files_of_the_stateful_set(tmp_path: Path) -> None:
+    address, listen, http = free_addresses(3)
+    port = http.rpartition(":")[2]
+    manifest = (ROOT / "deploy/kubernetes/memory/stateful-set.yaml").read_text()
+    variables = dict(re.findall(r"name: (LEASEHOLD_\w+_FILE)\n +value: /etc/(.*)", manifest))
+    variables |= {"LEASEHOLD_DISCOVER": listen, "LEASEHOLD_EXPECT": "1", "LEASEHOLD_HTTP": f"0.0.0.0:{port}"}
+    environment = os.environ | variables
+
+    token = secrets.token_hex(32) + "\n"
+    secret = subprocess.check_output([command_line(), "secret"], text=True)
+    for name, content in {"leasehold/secret": secret, "leasehold-reader/token": token, "reader-token": token}.items():
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text(content)
+    authority = subprocess.check_output([command_line(), "secret", "--authority"], cwd=tmp_path, env=environment)
+    (tmp_path / "ca.crt").write_bytes(authority)
+
+    # For the agent, a connection to this address comes from another machine.
+    settings = (ROOT / "docs/monitoring.md").read_text().split("```yaml\n")[1].split("```")[0]
+    settings = re.sub("dns_sd_configs: .*", f"static_configs: [{{ targets: ['127.0.0.2:{port}'] }}]", settings)
+    (tmp_path / "prometheus.yml").write_text("global: { scrape_interval: 5s }\n" + settings)
+
+    with ExitStack() as processes:
+        agent = subprocess.Popen([command_line(), "agent"], cwd=tmp_path, env=environment)
+        processes.callback(processes.enter_context(agent).kill)
+        processes.callback(processes.enter_context(run_prometheus(address, tmp_path)).kill)
+        wait_until(lambda: query(address, "leasehold_ready == 1"))

@@ -206,7 +206,9 @@ fn with_defaults(
         }
         // For clap, a default doesn't fulfil a requirement.
         if settings.contains_key("http") {
-            command = command.mut_arg("http_token_file", |arg| arg.requires(Resettable::Reset));
+            for id in ["http_token_file", "http_reader_token_file"] {
+                command = command.mut_arg(id, |arg| arg.requires(Resettable::Reset));
+            }
         }
         command
     })

@@ -28,6 +28,7 @@ struct Settings {
     /// Keeps an agent that chooses its own port from taking this one.
     reservation: Option<TcpListener>,
     plaintext: bool,
+    has_open_reads: bool,
     metrics: PrometheusHandle,
 }
 
@@ -46,11 +47,17 @@ impl HttpSettings {
         let chooses_port = args.lan && args.listen.is_none() && args.advertise.is_none();
         // `listen` reports an address that can't be used.
         let reservation = chooses_port.then(|| reserve(&address)).flatten();
-        Ok(Self(Some(Settings { address, reservation, plaintext: args.tls.danger_plaintext, metrics })))
+        Ok(Self(Some(Settings {
+            address,
+            reservation,
+            plaintext: args.tls.danger_plaintext,
+            has_open_reads: args.danger_open_reads,
+            metrics,
+        })))
     }
 
     pub(crate) async fn listen(self, agent: &Agent) -> Result<Http, CliError> {
-        let Some(Settings { address, reservation, plaintext, metrics }) = self.0 else {
+        let Some(Settings { address, reservation, plaintext, has_open_reads, metrics }) = self.0 else {
             return Ok(Http(None));
         };
         let render = metrics.clone();
@@ -60,6 +67,9 @@ impl HttpSettings {
         });
         if plaintext {
             api = api.danger_plaintext();
+        }
+        if has_open_reads {
+            api = api.danger_open_reads();
         }
         drop(reservation);
         let listener = api.listen(&address).await?;

@@ -1,4 +1,4 @@
-//! The permissions of an agent's callers: `--permissions`, `--allow-…` and `--http-token-file`.
+//! The permissions of an agent's callers: `--permissions`, `--allow-…` and the files with bearer tokens.
 
 mod file_format;
 
@@ -43,9 +43,16 @@ pub(crate) fn load(args: &AgentArgs) -> Result<Permissions, CliError> {
             permissions = permissions.certificate(role, name, LeasePermissions::all());
         }
     }
-    if let Some(path) = &args.http_token_file {
-        let token = read_token(path, "--http-token-file")?;
-        permissions = permissions.token("--http-token-file", token, LeasePermissions::all());
+
+    // A token that is in both files only reads, because the first name in sorted order counts.
+    let only_reading = LeasePermissions { read: LeasePermissions::all().read, ..LeasePermissions::default() };
+    for (flag, path, leases) in [
+        ("--http-reader-token-file", &args.http_reader_token_file, only_reading),
+        ("--http-token-file", &args.http_token_file, LeasePermissions::all()),
+    ] {
+        if let Some(path) = path {
+            permissions = permissions.token(flag, read_token(path, flag)?, leases);
+        }
     }
     Ok(permissions)
 }

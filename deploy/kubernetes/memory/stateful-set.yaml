@@ -77,6 +77,9 @@ spec:
             # All addresses of the pod: IPv4, IPv6 or both. So the probes work in every network.
             - name: LEASEHOLD_HTTP
               value: "[::]:7180"
+            # The password of the dashboard, and the bearer token for Prometheus. An agent reads it at its start.
+            - name: LEASEHOLD_HTTP_READER_TOKEN_FILE
+              value: /etc/leasehold-reader/token
           ports:
             - name: agent
               containerPort: 7100
@@ -106,8 +109,16 @@ spec:
             - name: secret
               mountPath: /etc/leasehold
               readOnly: true
+            - name: reader
+              mountPath: /etc/leasehold-reader
+              readOnly: true
       volumes:
         - name: secret
           secret:
             secretName: leasehold
+            defaultMode: 0440
+        # A Secret of its own, so that Prometheus can have it without the cluster's secret.
+        - name: reader
+          secret:
+            secretName: leasehold-reader
             defaultMode: 0440

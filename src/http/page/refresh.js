@@ -9,8 +9,8 @@ const REFRESH_MS = 2000, CHANGE_MS = 250, NAME_BYTES_MAX = 512;
 const FRESH_MS = 10_000;
 // Longer than an agent waits for its leader, so that the agent's own error arrives first.
 const REQUEST_TIMEOUT_MS = 20_000;
-// The page may be mounted below another path.
-const BASE = location.pathname.replace(/\/?$/, "/");
+// The page may be mounted below another path. A relative address would inherit a password in the page's own, which `fetch` refuses.
+const BASE = location.origin + location.pathname.replace(/\/?$/, "/");
 // The positions after which the second and later windows begin, up to the present one.
 let windows = [], pageAfterMove = 0;
 // The last overview that was loaded.

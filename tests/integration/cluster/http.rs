@@ -42,7 +42,8 @@ impl Listeners {
     pub(super) async fn open(cluster: &Cluster) -> Self {
         let mut listeners = Vec::new();
         for agent in &cluster.agents {
-            let listener = HttpApi::new(agent).token(TOKEN).listen("127.0.0.1:0").await.unwrap();
+            let listener =
+                HttpApi::new(agent).token(TOKEN).danger_open_reads().listen("127.0.0.1:0").await.unwrap();
             let address = listener.address();
             listeners.push((address, tokio::spawn(async { match listener.run().await {} })));
         }
@@ -369,7 +370,8 @@ async fn other_machines_need_a_token_even_for_queries() {
     assert!(matches!(refused, HttpError::Plaintext { .. }), "{refused}");
     let refused = api().danger_plaintext().listen("0.0.0.0:0").await.unwrap_err();
     assert!(matches!(refused, HttpError::NoToken { .. }), "{refused}");
-    let listener = api().danger_plaintext().token(TOKEN).listen("0.0.0.0:0").await.unwrap();
+    let listener =
+        api().danger_plaintext().danger_open_reads().token(TOKEN).listen("0.0.0.0:0").await.unwrap();
     let address = SocketAddr::from(([127, 0, 0, 1], listener.address().port()));
     let http = Listeners(vec![(address, tokio::spawn(async { match listener.run().await {} }))]);
     assert_eq!(http.get(0, "/readyz").await.0, 200);

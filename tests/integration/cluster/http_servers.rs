@@ -32,7 +32,8 @@ struct Connection(SendRequest<Body>);
 
 impl Connection {
     async fn open(agent: &Agent) -> Self {
-        let routes = HttpApi::new(agent).token(TOKEN).allow_host("agents.example").router();
+        let routes =
+            HttpApi::new(agent).token(TOKEN).danger_open_reads().allow_host("agents.example").router();
         let application = TowerToHyperService::new(Router::new().nest("/leasehold", routes));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
@@ -185,27 +186,34 @@ async fn status_of_read(router: &Router, path: &str, caller: Option<&str>, has_t
 }
 
 #[tokio::test]
-async fn mounted_router_refuses_readers_from_other_hosts_or_warns_once() {
+async fn mounted_router_lets_strangers_read_only_without_credentials_or_on_request() {
     simulate_time();
     let cluster = Cluster::start_in_process(1).await;
-    let api = || HttpApi::new(&cluster.agents[0]);
+    let api = || HttpApi::new(&cluster.agents[0]).metrics(String::new);
     let log = RecordedLog::start();
-    for (api, caller, status, warnings) in [
-        (api().token(TOKEN), Some("192.0.2.1"), 401, 0),
-        (api().token(TOKEN), Some("2001:db8::1"), 401, 0),
-        (api().token(TOKEN), Some("127.0.0.1"), 200, 0),
-        (api().token(TOKEN), Some("::ffff:127.0.0.1"), 200, 0),
-        (api().token(TOKEN), None, 200, 1),
-        (api().token(TOKEN).protect_reads(), None, 401, 0),
-        (api(), Some("192.0.2.1"), 200, 1),
+    for (api, caller, status, metrics_status, warnings) in [
+        (api().token(TOKEN), Some("192.0.2.1"), 401, 401, 0),
+        (api().token(TOKEN), Some("2001:db8::1"), 401, 401, 0),
+        (api().token(TOKEN), Some("127.0.0.1"), 401, 200, 0),
+        (api().token(TOKEN), Some("::ffff:127.0.0.1"), 401, 200, 0),
+        (api().token(TOKEN), None, 401, 401, 0),
+        (api().token(TOKEN).protect_reads(), Some("127.0.0.1"), 401, 401, 0),
+        (api().token(TOKEN).danger_open_reads(), Some("192.0.2.1"), 200, 200, 0),
+        (api(), Some("192.0.2.1"), 401, 401, 0),
+        (api(), Some("127.0.0.1"), 200, 200, 0),
+        (api(), None, 200, 200, 1),
     ] {
-        let router = api.router();
-        for path in ["/v1/leases", "/"] {
-            assert_eq!(status_of_read(&router, path, caller, false).await, status, "{caller:?}");
-            assert_eq!(status_of_read(&router, path, caller, true).await, 200, "{caller:?}");
+        let router = Router::new().nest("/leasehold", api.router());
+        for (path, status) in [
+            ("/leasehold/v1/leases", status),
+            ("/leasehold", status),
+            ("/leasehold/metrics", metrics_status),
+            ("/leasehold/livez", 200),
+            ("/leasehold/v1/openapi.json", 200),
+        ] {
+            assert_eq!(status_of_read(&router, path, caller, false).await, status, "{caller:?} {path}");
         }
-        assert_eq!(status_of_read(&router, "/livez", caller, false).await, 200);
-        log.assert_warnings(&["protect_reads"][..warnings]);
+        log.assert_warnings(&["HttpApi::token"][..warnings]);
     }
 
     // A bearer token in the permissions counts, too.
@@ -215,5 +223,6 @@ async fn mounted_router_refuses_readers_from_other_hosts_or_warns_once() {
         TOKEN,
         LeasePermissions::all(),
     ));
-    assert_eq!(status_of_read(&router, "/v1/leases", Some("192.0.2.1"), false).await, 401);
+    assert_eq!(status_of_read(&router, "/v1/leases", Some("127.0.0.1"), false).await, 401);
+    assert_eq!(status_of_read(&router, "/v1/leases", Some("192.0.2.1"), true).await, 200);
 }

@@ -115,14 +115,16 @@ impl ServerCertVerifier for Browser {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn port_forward_reads_as_on_loopback_and_others_need_the_token() {
+async fn port_forward_needs_no_tls_and_only_its_metrics_need_no_token() {
     let secret = Secret::generate();
     let cluster = start_cluster(1, |_, builder| builder.secret(secret.clone())).await;
-    let port = listen(HttpApi::new(&cluster.agents[0]).token(TOKEN)).await;
+    let port = listen(HttpApi::new(&cluster.agents[0]).token(TOKEN).metrics(String::new)).await;
     let forwarded = || plain("127.0.0.1", "127.0.0.1", port);
-    assert!(send(forwarded().await, "GET /", "", 200).await.contains("<h1>leasehold</h1>"));
-    send(forwarded().await, "GET /v1/leases", "Origin: http://localhost:54321\r\n", 200).await;
-    send(forwarded().await, "GET /v1/leases", "Host: other.example\r\n", 403).await;
+    assert!(send(forwarded().await, "GET /", "", 401).await.contains("www-authenticate: Basic"));
+    send(forwarded().await, "GET /v1/leases", "", 401).await;
+    send(forwarded().await, "GET /v1/leases", &format!("Authorization: Bearer {TOKEN}\r\n"), 200).await;
+    send(forwarded().await, "GET /metrics", "Origin: http://localhost:54321\r\n", 200).await;
+    send(forwarded().await, "GET /metrics", "Host: other.example\r\n", 403).await;
     send(forwarded().await, "POST /v1/acquire", "", 401).await;
 
     // Only Linux has these addresses, which stand for other machines.
@@ -136,6 +138,7 @@ async fn port_forward_reads_as_on_loopback_and_others_need_the_token() {
         let other = async || encrypted(plain(from, to, port).await, verifier_of(&secret)).await;
         send(other().await, "GET /livez", "Host: pod.example\r\n", 200).await;
         send(other().await, "GET /v1/leases", "", 401).await;
+        send(other().await, "GET /metrics", "", 401).await;
         send(other().await, "GET /v1/leases", &format!("Authorization: Bearer {TOKEN}\r\n"), 200).await;
     }
     cluster.stop().await;
@@ -144,11 +147,11 @@ async fn port_forward_reads_as_on_loopback_and_others_need_the_token() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn browser_asks_for_the_token_and_only_reads_with_it() {
     let cluster = start_cluster(1, |_, builder| builder.secret(Secret::generate())).await;
-    let port = listen(HttpApi::new(&cluster.agents[0]).token(TOKEN).protect_reads()).await;
+    let port = listen(HttpApi::new(&cluster.agents[0]).token(TOKEN)).await;
     let browser = async || encrypted(plain("127.0.0.1", "127.0.0.1", port).await, Arc::new(Browser)).await;
     let password = |text: &str| format!("Authorization: Basic {}\r\n", STANDARD.encode(format!("me:{text}")));
     assert!(send(browser().await, "GET /", "", 401).await.contains("www-authenticate: Basic"));
-    assert!(send(browser().await, "GET /", &password("wrong"), 401).await.contains("let the proxy drop"));
+    assert!(send(browser().await, "GET /", &password("wrong"), 401).await.contains("let the proxy replace"));
     send(browser().await, "GET /", &password(TOKEN), 200).await;
     send(browser().await, "GET /v1/leases", &password(TOKEN), 200).await;
     send(browser().await, "POST /v1/acquire", &password(TOKEN), 401).await;

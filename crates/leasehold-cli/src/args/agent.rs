@@ -64,10 +64,12 @@ Variables: each flag has one, shown above. That of a flag without a value is
 true or false.
 
 HTTP: --http answers /livez, /readyz, /metrics and, for leases, the paths that
-/v1/openapi.json describes. On loopback there is no TLS, and everybody on the
-machine can read. To change something, a request needs the header
-`Authorization: Bearer TOKEN`. On other addresses, the port uses the agent's
-certificates, and each request needs a token or a certificate of the cluster.
+/v1/openapi.json describes. To change something, a request needs the header
+`Authorization: Bearer TOKEN`. If the agent has TLS, permissions or a token,
+reading needs a token, too; a browser asks for it as a password. The probes are
+open, and so is /metrics on loopback. On loopback there is no TLS. On other
+addresses, the port uses the agent's certificates, and a certificate of the
+cluster can replace the token.
 
 Permissions: --permissions FILE limits clients, readers and HTTP tokens to some
 leases. Only those in the file are accepted:
@@ -343,9 +345,19 @@ pub(crate) struct AgentArgs {
     pub(crate) http: Option<String>,
     /// The file with a token for HTTP
     ///
-    /// The token may acquire and release every lease. Without a token or a certificate, only queries are answered
+    /// The token may read, acquire and release every lease
     #[arg(long, requires = "http", value_name = "FILE", help_heading = MONITORING, hide_short_help = true)]
     pub(crate) http_token_file: Option<PathBuf>,
+    /// The file with a token for HTTP that may only read
+    ///
+    /// It is the password of the dashboard, and the bearer token for Prometheus
+    #[arg(long, requires = "http", value_name = "FILE", help_heading = MONITORING, hide_short_help = true)]
+    pub(crate) http_reader_token_file: Option<PathBuf>,
+    /// Dangerous: let this machine read over HTTP without a token
+    ///
+    /// Every user of the machine can then read all leases and their metadata, and so can every caller of a proxy there
+    #[arg(long, help_heading = MONITORING, hide_short_help = true)]
+    pub(crate) danger_open_reads: bool,
     /// The form of the log on standard error
     #[arg(long, value_enum, default_value_t = LogFormat::Text, value_name = "FORMAT", help_heading = MONITORING)]
     pub(crate) log_format: LogFormat,

@@ -26,8 +26,12 @@ fn start(listen: &str, founders: &str, data_dir: &Path) -> (Process, String) {
 
 /// The status and the body of an answer.
 pub(crate) fn get(address: &str, path: &str) -> (u16, String) {
+    send(address, &format!("GET {path}"), "")
+}
+
+fn send(address: &str, request: &str, headers: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(address).unwrap();
-    write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").unwrap();
+    write!(stream, "{request} HTTP/1.1\r\nHost: {address}\r\n{headers}Connection: close\r\n\r\n").unwrap();
     let mut answer = String::new();
     stream.read_to_string(&mut answer).unwrap();
     let (header, body) = answer.split_once("\r\n\r\n").unwrap();
@@ -174,6 +178,42 @@ fn metrics_follow_a_holder_a_waiter_and_an_expiry() {
     assert_eq!(value("late_renewals_total"), 0.0);
     let used = value("disk_used_bytes{agent=\"a\"}");
     assert!((1e3..1e9).contains(&used), "{used}");
+}
+
+#[test]
+fn agent_with_any_credentials_lets_no_stranger_read() {
+    const TOKEN: &str = "0123456789abcdef";
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("secret"), crate::replicas::new_secret()).unwrap();
+    fs::write(dir.path().join("token"), TOKEN).unwrap();
+    fs::write(dir.path().join("permissions"), "").unwrap();
+    let bearer = format!("Authorization: Bearer {TOKEN}\r\n");
+
+    // The statuses of a read without the token, of one with it, and of an acquire that has the token and no body.
+    for (flags, expected) in [
+        ("", [200, 200, 403]),
+        ("--secret-file secret", [401, 401, 401]),
+        ("--permissions permissions", [401, 401, 401]),
+        ("--http-token-file token", [401, 200, 400]),
+        ("--secret-file secret --http-reader-token-file token", [401, 200, 403]),
+        ("--secret-file secret --http-token-file token --danger-open-reads", [200, 200, 400]),
+    ] {
+        let [address, http] = free_addresses();
+        let mut agent = leasehold(&["agent", "--listen", &address, "--founder", &address, "--http", &http]);
+        agent.args(NO_EARLIER_CLUSTER).args(["--data-dir", &address]);
+        agent.args(flags.split_whitespace()).current_dir(&dir);
+        let mut agent = Process::spawn(&mut agent);
+        crate::replicas::first_line(&mut agent);
+
+        let requests = [("GET /v1/leases", ""), ("GET /v1/leases", &bearer), ("POST /v1/acquire", &bearer)];
+        assert_eq!(requests.map(|(request, headers)| send(&http, request, headers).0), expected, "{flags}");
+        for path in ["/", "/v1/status", "/v1/members", "/v1/waiters", "/v1/history", "/v1/holder?name=a"] {
+            assert_eq!(get(&http, path).0, expected[0], "{flags}: {path}");
+        }
+        for path in ["/livez", "/metrics", "/v1/openapi.json"] {
+            assert_eq!(get(&http, path).0, 200, "{flags}: {path}");
+        }
+    }
 }
 
 #[test]

@@ -31,7 +31,7 @@ fn fleet_with_fewer_voters_than_expected_gets_a_warning_and_is_not_ready() {
     };
     let waiting = replicas.spawn(&WAIT);
     let [_first, _second, third] =
-        [start(0, &["--name", "a", "--http", &http]), start(1, &[]), start(2, &[])];
+        [start(0, &["--name", "a", "--http", &http, "--danger-open-reads"]), start(1, &[]), start(2, &[])];
     assert_prints(
         &waiting.wait(),
         0,

@@ -81,6 +81,9 @@ struct ChangeLine {
     lock_delay_ms: u64,
     period_ms: u64,
     tick_unix_ms: Option<u64>,
+    /// Files of releases before 0.2.0 lack it.
+    #[serde(default)]
+    retry_failed: bool,
     set: Option<RecordedSet>,
     /// Files of release 0.1.0 lack it.
     #[serde(default)]
@@ -142,6 +145,7 @@ impl raft::ApplyListener for ApplyLogWriter {
                 lock_delay_ms: floor_ms(changed.lock_delay),
                 period_ms: floor_ms(changed.period),
                 tick_unix_ms: changed.tick_unix_ms,
+                retry_failed: changed.retry_failed,
                 set: changed.set,
                 program: changed.program,
             };
@@ -267,6 +271,7 @@ impl ChangeLine {
             lock_delay: Duration::from_millis(self.lock_delay_ms),
             period: Duration::from_millis(self.period_ms),
             tick_unix_ms: self.tick_unix_ms,
+            retry_failed: self.retry_failed,
             set: self.set,
             program: self.program,
         }

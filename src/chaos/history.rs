@@ -225,6 +225,8 @@ pub struct LoggedChange {
     pub period: Duration,
     /// The tick of such a job, by the leader's wall clock. `None` for any other lease, and while a member has release 0.1.0.
     pub tick_unix_ms: Option<u64>,
+    /// Whether such a job may repeat a failed run.
+    pub retry_failed: bool,
 }
 
 impl LoggedChange {

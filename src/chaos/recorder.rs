@@ -440,6 +440,7 @@ impl LeaseOptions {
                 lock_delay: Duration::from_millis(options.lock_delay_ms),
                 period: Duration::from_millis(options.period_ms),
                 tick_unix_ms: Some(options.tick_unix_ms).filter(|tick| *tick > 0),
+                retry_failed: options.retry_failed,
             })
         };
         events.iter().filter_map(to_change).collect()

@@ -13,7 +13,7 @@ use crate::{
     types::{
         AgentName, Diagnose, Diagnostic, Mode, Name, NameError, SetError,
         limits::{METADATA_BYTES_MAX, PERMITS_MAX},
-        mistakes, text, user,
+        mistakes, set_by, text, user,
     },
 };
 
@@ -71,7 +71,7 @@ pub enum AcquireError {
         mode: Mode,
     },
     /// *No effect*: the job runs once per period ([`LeaseRequest::once_per`](crate::LeaseRequest::once_per)). It has run in
-    /// this period, or runs now. This is not a failure.
+    /// this period, or runs now. If that run [has failed](RunInfo::has_failed), the job's work is not done.
     AlreadyRan {
         /// The name.
         name: Name,
@@ -149,6 +149,11 @@ impl Diagnose for AcquireError {
             .help("try again later, or wait for it"),
             Self::Held { name, holder } => describe_held(name, holder),
             Self::InvalidPeriod { period, mode } => mistakes::period(*period, *mode),
+            Self::AlreadyRan { name, run } if run.has_failed() => {
+                text!["{name:?} is skipped, because its run of this period has failed"]
+                    .detail(text!["it {run}"])
+                    .help(text!["if the job is safe to repeat, allow that", set_by("LeaseRequest::retry_failed")])
+            }
             Self::AlreadyRan { name, run } => text!["{name:?} {run}"],
             Self::TimedOut { name, within } => text!["{name:?} was not granted within {within:?}"]
                 .help("wait longer, or check who holds it and who waits: permits with different totals exclude each other"),

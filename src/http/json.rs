@@ -179,6 +179,7 @@ pub fn run(run: &RunInfo) -> Value {
         "started": time(run.started),
         "duration_ms": run.duration.map(milliseconds),
         "exit_code": run.exit_code,
+        "failed": run.has_failed(),
         "period_ms": milliseconds(run.period),
         "next": time(run.next),
     })

@@ -111,6 +111,10 @@ pub(super) struct AcquireBody {
     once_per_ms: WholeNumber,
     #[serde(default, deserialize_with = "default_if_null")]
     retry_failed: bool,
+    #[serde(default, deserialize_with = "default_if_null")]
+    accept_repeats: bool,
+    /// The lease id of the job's last attempt, which the caller has never seen as held.
+    unused_lease_id: Option<String>,
     /// The time since the job's tick.
     #[serde(default, deserialize_with = "default_if_null")]
     late_ms: WholeNumber,
@@ -265,6 +269,8 @@ pub(super) async fn acquire(
         period_ms: body.once_per_ms.0,
         retry_failed: body.retry_failed,
         late_ms: body.late_ms.0,
+        needs_durable_voters: body.once_per_ms.0 > 0 && !body.accept_repeats,
+        unused_lease_id: body.unused_lease_id.as_deref().map(parse_unused_lease_id).transpose()?,
     });
     if body.retry_failed && body.once_per_ms.0 == 0 {
         return Err(Problem::invalid("`retry_failed` needs `once_per_ms`"));
@@ -333,7 +339,7 @@ impl Shared {
             Ok(Outcome::SetHeld { name, holder }) => held_by(&name, mode, &holder),
             Ok(Outcome::InLockDelay(lock_delay)) => in_lock_delay(name, &lock_delay),
             Ok(Outcome::SetInLockDelay { name, lock_delay }) => in_lock_delay(&name, &lock_delay),
-            Ok(Outcome::AlreadyRan(run)) => Problem::already_ran(format!("{name:?} {run}")),
+            Ok(Outcome::AlreadyRan(run)) => Problem::already_ran(format!("{name:?} {run}"), json::run(&run)),
             Ok(Outcome::AlreadyEnded { state }) => Problem::ended(describe_end(state)),
             Ok(Outcome::TooOld { .. }) => {
                 Problem::ended("the request is too old; draw a new lease id, and read `seen` before")
@@ -448,6 +454,11 @@ pub(super) fn parse_lease_id(text: &str) -> Result<LeaseId, Problem> {
         return Err(Problem::invalid("`lease_id` must be random: a new UUID, or 32 hexadecimal digits"));
     }
     digits.parse().map_err(|error| Problem::invalid(format!("`lease_id` is {error}; a UUID is valid, too")))
+}
+
+fn parse_unused_lease_id(text: &str) -> Result<LeaseId, Problem> {
+    parse_lease_id(text)
+        .map_err(|_| Problem::invalid("`unused_lease_id` must be the `lease_id` of an earlier request"))
 }
 
 #[cfg(test)]

@@ -58,7 +58,7 @@
 //! | <a id="forbidden"></a>`forbidden` | 403 | none | follow the `detail` |
 //! | <a id="not-found"></a>`not-found` | 404 | none | correct the path |
 //! | <a id="held"></a>`held` | 409 | none | try again later with a new lease id, or wait (`wait_ms`) |
-//! | <a id="already-ran"></a>`already-ran` | 409 | none | nothing; `/v1/holder` shows the last run |
+//! | <a id="already-ran"></a>`already-ran` | 409 | none | nothing, unless `last_run.failed` is true: then the job's work is not done |
 //! | <a id="ended"></a>`ended` | 410 | none | stop using the lease; acquire another one with a new lease id |
 //! | <a id="too-large"></a>`too-large` | 413 | none | send less |
 //! | <a id="refused"></a>`refused` | 422 | none | follow the `detail`; the same request will be refused again |

@@ -127,8 +127,8 @@ impl Problem {
         Self { extensions, ..Self::new(ProblemKind::Waiting, detail) }
     }
 
-    pub(super) fn already_ran(detail: String) -> Self {
-        Self::new(ProblemKind::AlreadyRan, detail)
+    pub(super) fn already_ran(detail: String, run: Value) -> Self {
+        Self { extensions: vec![("last_run", run)], ..Self::new(ProblemKind::AlreadyRan, detail) }
     }
 
     pub(super) fn ended(detail: impl ToString) -> Self {
@@ -171,7 +171,10 @@ impl Problem {
 
 impl From<RequestError> for Problem {
     fn from(error: RequestError) -> Self {
-        let detail = SettingNames::Flags.translate(&error.to_string());
+        // The settings of agents are flags, but this one is a field of the request.
+        let text =
+            error.to_string().replace("LeaseRequest::accept_repeats", "`accept_repeats` in the request");
+        let detail = SettingNames::Flags.translate(&text);
         match error {
             RequestError::NotLeader { .. } | RequestError::Unavailable(_) => Self::unavailable(detail),
             RequestError::Refused(_) => Self::refused(detail),

@@ -65,6 +65,7 @@ use crate::{
 /// | [`lock_delay`](Self::lock_delay) | none | how long the name stays reserved after an expiry |
 /// | [`once_per`](Self::once_per) | any time | runs a job once per period, on one of many hosts |
 /// | [`retry_failed`](Self::retry_failed) | no | repeats a failed run in the same period |
+/// | [`accept_repeats`](Self::accept_repeats) | no | lets a cluster in memory run the job, which a restart can repeat |
 /// | [`late_by`](Self::late_by) | zero | how long ago a job was due |
 /// | [`on_wait`](Self::on_wait) | none | a callback for the position in the queue |
 /// | [`subtree`](Self::subtree) | none | adds all names below a root to the lease |
@@ -85,6 +86,7 @@ pub struct LeaseRequest {
     lock_delay: Duration,
     period: Option<Duration>,
     retry_failed: bool,
+    accepts_repeats: bool,
     late_by: Duration,
     on_wait: Option<OnWait>,
 }
@@ -106,6 +108,7 @@ impl LeaseRequest {
             lock_delay: Duration::ZERO,
             period: None,
             retry_failed: false,
+            accepts_repeats: false,
             late_by: Duration::ZERO,
             on_wait: None,
         }
@@ -302,10 +305,12 @@ impl LeaseRequest {
     /// Call it at each *tick* of the schedule. The moment of the call decides, not the start of the run: a run that an outage
     /// or a long run has delayed neither repeats its tick nor costs the next one. A tick is due after 90 % of the last run's
     /// period, so that hosts whose clocks differ don't skip their turn, and at least half a period after that run's tick.
-    /// Only the leader's wall clock counts. The cluster remembers the run for ten periods, also over restarts.
+    /// Only the leader's wall clock counts. The cluster remembers the run for ten periods, also over restarts. That needs
+    /// data directories on most voters. Any other cluster answers [`AcquireError::Refused`], unless the request
+    /// [accepts repeats](Self::accept_repeats).
     ///
     /// End the run with [`Lease::release`], or with [`Lease::release_with_exit_code`] if it failed. A run also fails if its
-    /// lease is dropped or lost.
+    /// lease is dropped or lost. A failed run counts for its period, and the error of later calls says that it has failed.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -318,7 +323,7 @@ impl LeaseRequest {
     ///         send_invoices().await?; // on an error, the lease is dropped, and the run counts as failed
     ///         lease.release().await?;
     ///     }
-    ///     Err(AcquireError::AlreadyRan { run, .. }) => println!("the next run is at {}", run.next),
+    ///     Err(AcquireError::AlreadyRan { run, .. }) if !run.has_failed() => println!("the next run is at {}", run.next),
     ///     Err(error) => return Err(error.into()),
     /// }
     /// # Ok(()) }
@@ -332,6 +337,14 @@ impl LeaseRequest {
     /// runs, other hosts wait for the result.
     pub fn retry_failed(mut self) -> Self {
         self.retry_failed = true;
+        self
+    }
+
+    /// With [`once_per`](Self::once_per): the job may run twice in a period if the cluster forgets its runs. That happens
+    /// when most agents restart at once, and have no data directories. A simulated cluster, and one inside a process,
+    /// doesn't need this option.
+    pub fn accept_repeats(mut self) -> Self {
+        self.accepts_repeats = true;
         self
     }
 
@@ -485,6 +498,7 @@ impl LeaseRequest {
             job: JobOptions {
                 period_ms: self.period.map_or(0, ceil_ms),
                 retry_failed: self.retry_failed,
+                accepts_repeats: self.accepts_repeats,
                 late_by: self.late_by,
             },
             holder: HolderOptions {

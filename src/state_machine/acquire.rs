@@ -139,8 +139,8 @@ impl LeaseTable {
 
     /// The answer if the job has run in this period, or runs now.
     fn too_early(&self, now_unix_ms: u64, acquire: &Acquire) -> Option<Outcome> {
-        let run =
-            self.run_in_the_way(now_unix_ms, &acquire.name, &self.rare_options(now_unix_ms, acquire))?;
+        let options = self.rare_options(now_unix_ms, acquire);
+        let run = self.run_in_the_way(now_unix_ms, &acquire.name, acquire.lease_id, &options)?;
         Some(Outcome::AlreadyRan(Box::new(run)))
     }
 
@@ -220,6 +220,7 @@ impl LeaseTable {
         let is_run = acquire.period_ms > 0;
         if is_run {
             self.update_runs(ctx.wall_unix_ms, &acquire.name);
+            self.inherit_unused_run(acquire);
             if let Some(outcome) = self.too_early(ctx.wall_unix_ms, acquire) {
                 return Err(outcome);
             }

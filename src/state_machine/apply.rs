@@ -252,14 +252,15 @@ impl LeaseTable {
         exit_code: Option<i32>,
     ) -> Option<Ticket> {
         let lease = self.names.get_mut(name).map(Arc::make_mut)?.holders.remove(token)?;
-        let has_lock_delay = reason == EndReason::Expired && lease.options.lock_delay_ms > 0;
+        let has_expired = reason == EndReason::Expired;
+        let has_lock_delay = has_expired && lease.options.lock_delay_ms > 0;
         let was_used = reason != EndReason::Cancelled;
         let exit_code = exit_code.filter(|_| lease.options.period_ms > 0);
         self.usage.remove(name, &lease.owner, lease.extra_bytes());
         self.note_ended(ctx, name, &lease, (reason, exit_code), None);
         if lease.options.period_ms > 0 {
             if was_used {
-                self.end_run(ctx, name, &lease, exit_code);
+                self.end_run(ctx, name, &lease, exit_code, has_expired);
             } else {
                 self.cancel_run(ctx, name);
             }

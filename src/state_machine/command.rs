@@ -22,7 +22,10 @@ use std::fmt;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Event, SETS_VERSION, runs::TICKS_VERSION};
+use super::{
+    Event, SETS_VERSION,
+    runs::{EXACT_RUNS_VERSION, TICKS_VERSION},
+};
 #[cfg(feature = "test-support")]
 use crate::codec::artificial_version::ARTIFICIAL_VERSION;
 use crate::{
@@ -48,7 +51,8 @@ impl Entry {
         match &self.command {
             Command::Acquire(acquire) if acquire.set.is_none() => {
                 let texts = acquire.name.as_str().len() + acquire.owner.agent.as_str().len();
-                112 + texts + acquire.extra_bytes()
+                let unused_id = if acquire.unused_lease_id.is_some() { 20 } else { 0 };
+                114 + texts + unused_id + acquire.extra_bytes()
             }
             Command::Release { .. } | Command::Cancel { .. } => 40,
             _ => ENTRY_BYTES_MAX,
@@ -152,15 +156,21 @@ impl Command {
     /// The command without the fields that are newer than the format version of the cluster, so that every member can
     /// read its log entry.
     pub(crate) fn for_version(mut self, version: impl FnOnce() -> u8) -> Self {
-        if let Self::Acquire(acquire) = &mut self
-            && (acquire.late_ms > 0 || acquire.program.is_some())
-        {
+        let Self::Acquire(acquire) = &mut self else { return self };
+
+        // Only the leader reads it.
+        acquire.needs_durable_voters = false;
+
+        if acquire.late_ms > 0 || acquire.program.is_some() || acquire.unused_lease_id.is_some() {
             let version = version();
             if version < TICKS_VERSION {
                 acquire.late_ms = 0;
             }
             if version < SETS_VERSION {
                 acquire.program = None;
+            }
+            if version < EXACT_RUNS_VERSION {
+                acquire.unused_lease_id = None;
             }
         }
         self
@@ -208,6 +218,13 @@ pub(crate) struct Acquire {
     /// [removes](Command::for_version) it while a member doesn't know it.
     #[serde(with = "Since::<SETS_VERSION>")]
     pub program: Option<AgentName>,
+    /// For a job that accepts no repeats: the leader refuses it if a restart can make the cluster forget its runs.
+    #[serde(with = "Since::<EXACT_RUNS_VERSION>")]
+    pub needs_durable_voters: bool,
+    /// For a job: the lease id of the caller's last attempt, under which it has not run the job; see `runs.rs`. The
+    /// leader [removes](Command::for_version) it while a member doesn't know it.
+    #[serde(with = "Since::<EXACT_RUNS_VERSION>")]
+    pub unused_lease_id: Option<LeaseId>,
 }
 
 impl Acquire {
@@ -291,6 +308,8 @@ mod tests {
             late_ms: u64::MAX,
             set: None,
             program: Some(agent),
+            needs_durable_voters: true,
+            unused_lease_id: Some(lease_id),
         };
         for command in [Command::Acquire(acquire), Command::Release { lease_id, exit_code: Some(i32::MIN) }] {
             let entry = Entry { wall_unix_ms: u64::MAX, command };

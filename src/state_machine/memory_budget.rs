@@ -278,6 +278,8 @@ mod tests {
                     period_ms: 0,
                     retry_failed: false,
                     late_ms: 0,
+                    needs_durable_voters: false,
+                    unused_lease_id: None,
                     set: None,
                     program: None,
                 }));

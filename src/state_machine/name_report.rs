@@ -206,6 +206,14 @@ pub struct RunInfo {
     pub next: DateTime<Utc>,
 }
 
+impl RunInfo {
+    /// Whether the run has ended without success: with another exit code than 0, or without one.
+    #[must_use]
+    pub fn has_failed(&self) -> bool {
+        self.duration.is_some() && self.exit_code != Some(0)
+    }
+}
+
 impl fmt::Display for RunInfo {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let agent = Diagnostic::quote_if_needed(&self.agent);

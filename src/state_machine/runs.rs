@@ -37,6 +37,17 @@
 //! An acquire with `retry_failed` may repeat a failed run in the same period. That doesn't start a new period, or the
 //! regular run after it would come too early. A cancelled lease was never used, so it is no run.
 //!
+//! # Grants that nobody saw
+//!
+//! A waiter may be cut off when its turn comes. Its lease then expires, and looks like the run of a holder that has died
+//! during the job. The table can't tell them apart, and must not run a job twice. So it counts a failed run.
+//!
+//! But the waiter knows that it has never used that lease id. If it asks again and names the id, its new id takes the
+//! place of the old one in the record of the run, and may repeat it. The next attempt names that id in turn. All other
+//! requests still find a failed run, and the next run that ends replaces the record. So the job runs at most once.
+//!
+//! Rejected: deleting the record. The run before it is gone, so a host with that older tick would run the job again.
+//!
 //! # Memory
 //!
 //! A run counts [`RUN_MEMORY`] from its acquire on, so its end never needs more. The table forgets a run
@@ -54,13 +65,16 @@ use crate::{
     codec::Since,
     runtime::injected_bug::injected,
     types::{
-        Name, Token,
+        LeaseId, Name, Token,
         limits::{AGENT_NAME_BYTES_MAX, NAME_BYTES_MAX, RUN_PERIODS_KEPT},
     },
 };
 
 /// The format version from which runs have ticks.
 pub(super) const TICKS_VERSION: u8 = 4;
+
+/// The format version from which a job can refuse a cluster in memory, and can repeat a grant that it never saw.
+pub(crate) const EXACT_RUNS_VERSION: u8 = 6;
 
 /// The bytes that a run counts: more than it takes, also with the longest names.
 pub(super) const RUN_MEMORY: u64 = 1_024 + (NAME_BYTES_MAX + AGENT_NAME_BYTES_MAX) as u64;
@@ -81,6 +95,9 @@ pub(crate) struct Run {
     /// The tick of this run, or of the failed run that it repeats. 0 if it has none.
     #[serde(with = "Since::<TICKS_VERSION>")]
     pub(super) tick_unix_ms: u64,
+    /// Only if its lease has expired: that lease id, or that of the later attempt which may repeat the run.
+    #[serde(with = "Since::<EXACT_RUNS_VERSION>")]
+    pub(super) heir: Option<LeaseId>,
 }
 
 impl Run {
@@ -154,6 +171,7 @@ impl LeaseTable {
             duration_ms: None,
             exit_code: None,
             tick_unix_ms,
+            heir: None,
         }
     }
 
@@ -164,17 +182,30 @@ impl LeaseTable {
         if has_tick { now_unix_ms.saturating_sub(acquire.late_ms).max(1) } else { 0 }
     }
 
-    /// The run because of which one with these options can't start, with the earliest tick for which it can.
+    /// Lets the acquire repeat the last run, if its caller has never used that run's lease.
+    pub(super) fn inherit_unused_run(&mut self, acquire: &Acquire) {
+        if let Some(run) = self.runs.get_mut(&acquire.name)
+            && acquire.unused_lease_id.is_some()
+            && run.heir == acquire.unused_lease_id
+            && run.owner.agent == acquire.owner.agent
+        {
+            run.heir = Some(acquire.lease_id);
+        }
+    }
+
+    /// The run because of which one with this lease id and these options can't start, with the earliest tick for which it can.
     pub(super) fn run_in_the_way(
         &self,
         now_unix_ms: u64,
         name: &Name,
+        lease_id: LeaseId,
         options: &RareOptions,
     ) -> Option<RunInfo> {
         let last = if options.period_ms > 0 { self.latest_run(name) } else { None }?;
         let next_unix_ms = last.next_unix_ms(options.period_ms);
         let is_due = options.tick_or(now_unix_ms) >= next_unix_ms;
-        let can_run = is_due || options.retry_failed && last.exit_code != Some(0);
+        let may_repeat = options.retry_failed && last.exit_code != Some(0) || last.heir == Some(lease_id);
+        let can_run = is_due || may_repeat;
         (!can_run).then(|| RunInfo { next: time_of(next_unix_ms), ..last.info() })
     }
 
@@ -202,10 +233,12 @@ impl LeaseTable {
         name: &Name,
         lease: &LeaseRecord,
         exit_code: Option<i32>,
+        has_expired: bool,
     ) {
         let now = ctx.wall_unix_ms;
         let duration_ms = Some(now.saturating_sub(lease.granted_at_unix_ms));
-        let run = Run { duration_ms, exit_code, ..self.run_of(name, lease) };
+        let heir = (has_expired && self.version() >= EXACT_RUNS_VERSION).then_some(lease.lease_id);
+        let run = Run { duration_ms, exit_code, heir, ..self.run_of(name, lease) };
         if self.runs.insert(name.clone(), run).is_some() {
             self.usage.remove_run();
         }
@@ -229,7 +262,7 @@ impl LeaseTable {
         let Some(state) = self.names.get(name) else { return };
         let can_not_run = |(ticket, waiter): (Ticket, &super::Waiter)| {
             let is_refused = is_selected(&waiter.options)
-                && self.run_in_the_way(ctx.wall_unix_ms, name, &waiter.options).is_some();
+                && self.run_in_the_way(ctx.wall_unix_ms, name, waiter.lease_id, &waiter.options).is_some();
             is_refused.then_some(ticket)
         };
         let removed: Vec<Ticket> = state.queue.tickets().filter_map(can_not_run).collect();

@@ -136,3 +136,30 @@ fn request_that_is_sent_again_during_an_outage_keeps_its_tick() {
         assert!(!ticks.is_empty() && ticks.iter().all(is_own), "{ticks:?} instead of {}", report.value);
     }
 }
+
+/// The waiter is cut off when its turn comes, so its lease expires unseen.
+#[test]
+fn waiter_that_has_missed_its_turn_runs_the_job_when_it_is_back() {
+    const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+    let script = async |sim: Sim| {
+        let (host, other) = (sim.ready(0).await, sim.ready(1).await);
+        let by_hand = other.lease("nightly").ttl(60 * S).acquire().await.unwrap();
+        let job = sim.spawn_on(0, host.lease("nightly").once_per(DAY).acquire());
+        sim.sleep(S).await;
+
+        sim.nemesis(NemesisOp::Isolate(0));
+        sim.sleep(3 * S).await;
+        by_hand.release().await.unwrap();
+        sim.sleep(30 * S).await;
+        let skipped = other.lease("nightly").once_per(DAY).acquire().await.unwrap_err();
+        assert!(matches!(&skipped, AcquireError::AlreadyRan { run, .. } if run.has_failed()), "{skipped}");
+
+        sim.nemesis(NemesisOp::HealAll);
+        job.await.unwrap().unwrap().release().await.unwrap();
+        let skipped = other.lease("nightly").once_per(DAY).acquire().await.unwrap_err();
+        assert!(matches!(&skipped, AcquireError::AlreadyRan { run, .. } if !run.has_failed()), "{skipped}");
+    };
+    for seed in 0..3 {
+        Sim::builder().seed(seed).agents(HOSTS).run(script).unwrap();
+    }
+}

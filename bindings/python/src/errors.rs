@@ -12,6 +12,7 @@ use tokio::time::Sleep;
 use crate::{process::ProcessId, reports::HolderFields};
 
 mod exceptions {
+    pyo3::import_exception!(leasehold._errors, AlreadyFailed);
     pyo3::import_exception!(leasehold._errors, AlreadyFormed);
     pyo3::import_exception!(leasehold._errors, AlreadyRan);
     pyo3::import_exception!(leasehold._errors, Cancelled);
@@ -25,6 +26,7 @@ mod exceptions {
 
 /// Imports the exceptions before they are needed. While Python finalizes, an import fails, and PyO3 would panic.
 pub(crate) fn import_exceptions(py: Python<'_>) {
+    py.get_type::<exceptions::AlreadyFailed>();
     py.get_type::<exceptions::AlreadyFormed>();
     py.get_type::<exceptions::AlreadyRan>();
     py.get_type::<exceptions::Cancelled>();
@@ -167,6 +169,9 @@ fn to_exception(py: Python<'_>, error: Error, names: SettingNames) -> PyErr {
             Diagnostic::of(format!("{name:?} is {holder}")).help("wait longer, or try again later"),
             *holder,
         ),
+        Error::Acquire(AcquireError::AlreadyRan { run, .. }) if run.has_failed() => {
+            exceptions::AlreadyFailed::new_err(text)
+        }
         Error::Acquire(AcquireError::AlreadyRan { .. }) => exceptions::AlreadyRan::new_err(text),
         Error::Acquire(AcquireError::TimedOut { .. } | AcquireError::InLockDelay { .. }) => {
             exceptions::NotAcquired::new_err(text)

@@ -43,6 +43,7 @@ struct AcquireOptions {
     tests_waiters: bool,
     once_per: Option<f64>,
     retry_failed: bool,
+    accept_repeats: bool,
     program: Option<String>,
 }
 
@@ -106,6 +107,9 @@ impl Handle {
         }
         if options.retry_failed {
             request = request.retry_failed();
+        }
+        if options.accept_repeats {
+            request = request.accept_repeats();
         }
         if let Some(program) = &options.program {
             request = request.program(program);

@@ -158,7 +158,7 @@ def test_permits_are_limited(client: Client, other: Client, name: str) -> None:
 def test_job_runs_once_per_period(client: Client, other: Client, name: str) -> None:
     with pytest.raises(ZeroDivisionError), client.lock(name, once_per=3600):
         raise ZeroDivisionError
-    with pytest.raises(leasehold.AlreadyRan, match="failed on"), other.lock(name, once_per=3600):
+    with pytest.raises(leasehold.AlreadyFailed, match="failed on"), other.lock(name, once_per=3600):
         pass
     with other.lock(name, once_per=3600, retry_failed=True):
         pass
@@ -169,6 +169,18 @@ def test_job_runs_once_per_period(client: Client, other: Client, name: str) -> N
         ):
             pass
         assert each.lock(name, once_per=3600).acquire() is None
+
+
+def test_cluster_in_memory_runs_only_a_job_that_accepts_repeats() -> None:
+    [address] = free_addresses(1)
+    with leasehold.Agent(listen=address, founders=[address], ttl=2, memory_ttl_max=2) as agent:
+        with pytest.raises(leasehold.Rejected, match=r"data_dir=.*accept_repeats=True"):
+            agent.lock("job", once_per=3600).acquire()
+        with agent.lock("job", once_per=3600, accept_repeats=True):
+            pass
+        with pytest.raises(leasehold.AlreadyRan) as skipped, agent.lock("job", once_per=3600, accept_repeats=True):
+            pass
+        assert not isinstance(skipped.value, leasehold.AlreadyFailed)
 
 
 def test_wrong_arguments_are_rejected(client: Client, name: str) -> None:

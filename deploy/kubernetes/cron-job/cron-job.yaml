@@ -29,10 +29,11 @@ spec:
               image: report
               imagePullPolicy: IfNotPresent
               # Kubernetes may start a job twice, so `--once-per` has the period of the schedule.
-              # Without `--retry-failed`, the retry of a failed job would do nothing, and count as a success.
+              # Without `--retry-failed`, the retry of a failed job would do nothing, and fail too.
+              # The agents run in memory, so they forget the run if most of them crash at once. `--accept-repeats` accepts that.
               # Without `--wait`, jobs would pile up while there is no cluster, and none would fail.
               # With `--json`, the log of a skipped run has the event `already_ran`, with the last run.
-              command: [leasehold, run, report, --once-per, 24h, --retry-failed, --wait, 5m, --json, --]
+              command: [leasehold, run, report, --once-per, 24h, --retry-failed, --accept-repeats, --wait, 5m, --json, --]
               # Your command.
               args: [report]
               env:

@@ -13,7 +13,7 @@ use crate::{
     raft::{Consensus, ConsensusError, Replica},
     rpc::{Cause, Request, RequestError, Response, Slowdown, words::UNTIL_OLDER_LEASES_END},
     runtime::clock::{self, Clock},
-    state_machine::{Command, CommandError, Entry, Outcome, SETS_VERSION},
+    state_machine::{Command, CommandError, EXACT_RUNS_VERSION, Entry, Outcome, SETS_VERSION},
     transport::Transport,
     types::{
         Diagnostic, Moment,
@@ -22,9 +22,16 @@ use crate::{
     },
 };
 
+/// The refusal of a job that accepts no repeats.
+const FORGETS_RUNS: &str = "a restart of the agents could make this job run twice in a period: most voters have no data \
+    directory, so the cluster can forget its runs; give the agents data directories (AgentBuilder::data_dir), or accept \
+    a repeated run (LeaseRequest::accept_repeats)";
+
 /// See the module's documentation.
 pub(crate) struct LeaderHandler {
     timing: Timing,
+    /// The cluster is simulated, or inside one process.
+    is_for_tests: bool,
     live: Arc<LiveState>,
     ttl_limit: TtlLimit,
     clock: Arc<dyn Clock>,
@@ -41,6 +48,7 @@ impl LeaderHandler {
         let NodeContext { settings, live, lifecycle, consensus, replica, transport, .. } = context.clone();
         Self {
             timing: settings.timing,
+            is_for_tests: !settings.backends.is_real_network(),
             ttl_limit: TtlLimit::new(context),
             clock: settings.clock.clone(),
             live,
@@ -170,6 +178,9 @@ impl LeaderHandler {
             // A member could not read the entry. The sender has seen a later version, so this replica is behind.
             return Err(RequestError::Unavailable(upgrade_needed(needed).into()));
         }
+        if acquire.needs_durable_voters && self.refuses_jobs() {
+            return Err(RequestError::Refused(FORGETS_RUNS.to_owned()));
+        }
         if *allowed_ttl_ms == Some(acquire.ttl_ms) {
             return Ok(());
         }
@@ -183,6 +194,16 @@ impl LeaderHandler {
         }
         *allowed_ttl_ms = Some(acquire.ttl_ms);
         Ok(())
+    }
+
+    /// Whether this cluster refuses the jobs that accept no repeats.
+    ///
+    /// During a rolling upgrade it doesn't. An older agent drops the wish from a request, so the answer would depend on
+    /// the request's way. And a caller over HTTP can't accept repeats at an older agent.
+    fn refuses_jobs(&self) -> bool {
+        !self.is_for_tests
+            && self.consensus.common_version() >= EXACT_RUNS_VERSION
+            && !self.consensus.has_durable_majority()
     }
 }
 

@@ -24,7 +24,17 @@ fn next_due(tick: Option<u64>, granted: u64, earliest: Option<u64>, period: u64)
     (period_start + most).max(tick + period / 2)
 }
 
-/// After a successful run of a job, no other one starts for a tick in the same period. Periods are measured by the wall clocks
+/// What is known of a job's last run.
+#[derive(Clone, Copy, PartialEq)]
+enum LastRun {
+    Succeeded,
+    /// A program has got its lease, so it may have done the work.
+    Started,
+    Unseen,
+}
+
+/// After a successful run of a job, no other one starts for a tick in the same period. After any other run whose lease a
+/// program has got, only a request with `retry_failed` does. Periods are measured by the wall clocks
 /// of the leaders, as the log has them. After a clock has jumped back, the check continues with the run after a successful one.
 #[must_use]
 pub fn once_per_period(history: &History) -> Vec<Violation> {
@@ -33,8 +43,14 @@ pub fn once_per_period(history: &History) -> Vec<Violation> {
         _ => None,
     });
     let released: BTreeSet<LeaseId> = released.collect();
-    // The earliest tick that can be due for each job, if it is known, and whether its last run has succeeded.
-    let mut periods: BTreeMap<&Name, (Option<u64>, bool)> = BTreeMap::new();
+    let started = history.calls.iter().filter_map(|call| match call.response {
+        CallResponse::Granted(id, _) => Some(id),
+        _ => None,
+    });
+    let started: BTreeSet<LeaseId> = started.collect();
+
+    // The earliest tick that can be due for each job, if it is known, and its last run.
+    let mut periods: BTreeMap<&Name, (Option<u64>, LastRun)> = BTreeMap::new();
     let mut running = BTreeMap::new();
     let mut found = Vec::new();
     let mut latest_unix_ms = 0;
@@ -52,8 +68,10 @@ pub fn once_per_period(history: &History) -> Vec<Violation> {
                 ChangeKind::Granted { name, .. } => {
                     let tick = changed.tick_unix_ms.unwrap_or(now);
                     // The period of the first run begins with its tick.
-                    let (due, has_succeeded) = periods.get(name).copied().unwrap_or((Some(tick), true));
-                    if let Some(due) = due.filter(|due| has_succeeded && tick + CLOCK_TOLERANCE_MS < *due) {
+                    let (due, last) = periods.get(name).copied().unwrap_or((Some(tick), LastRun::Succeeded));
+                    let has_succeeded = last == LastRun::Succeeded;
+                    let must_be_due = has_succeeded || last == LastRun::Started && !changed.retry_failed;
+                    if let Some(due) = due.filter(|due| must_be_due && tick + CLOCK_TOLERANCE_MS < *due) {
                         let text = format!("entry {index}: {name} runs again {} ms too early", due - tick);
                         found.push(Violation::new("period", entry.at, text));
                     }
@@ -68,9 +86,14 @@ pub fn once_per_period(history: &History) -> Vec<Violation> {
                 }
                 ChangeKind::Ended { name, reason, .. } if *reason != EndReason::Cancelled => {
                     let Some(due) = running.remove(&changed.lease_id) else { continue };
-                    let has_succeeded =
-                        *reason == EndReason::Released && released.contains(&changed.lease_id);
-                    periods.insert(name, (due, has_succeeded));
+                    let last = if *reason == EndReason::Released && released.contains(&changed.lease_id) {
+                        LastRun::Succeeded
+                    } else if started.contains(&changed.lease_id) {
+                        LastRun::Started
+                    } else {
+                        LastRun::Unseen
+                    };
+                    periods.insert(name, (due, last));
                 }
                 _ => {}
             }
@@ -116,6 +139,23 @@ mod tests {
         assert_eq!(runs([1_000, 1_050, 1_060], &EndReason::Cancelled, true), 0, "they were not used");
         assert_eq!(runs([1_000, 1_100, 300], &EndReason::Released, true), 0, "the clock went back");
         assert_eq!(runs([1_000, 300, 350], &EndReason::Released, true), 1, "a new period began after that");
+    }
+
+    #[test]
+    fn expired_run_is_repeated_only_if_nobody_saw_it_or_on_request() {
+        for (is_seen, retry_failed, expected) in [(true, false, 1), (true, true, 0), (false, false, 0)] {
+            let mut history = History::default();
+            granted(&mut history, 1, 1_000 * S, "a", 1);
+            ended(&mut history, 2, 1_010 * S, "a", 1, EndReason::Expired);
+            granted(&mut history, 3, 1_020 * S, "a", 2);
+            history.log.get_mut(&3).unwrap().changes[0].retry_failed = retry_failed;
+            if is_seen {
+                let request = CallRequest::Acquire { mode: crate::Mode::Exclusive, waits: true };
+                let response = CallResponse::Granted(id(1), crate::Token::new(1));
+                history.calls.push(call(request, 1_000 * S, 1_000 * S, response));
+            }
+            assert_eq!(violations(history), expected, "{is_seen}, {retry_failed}");
+        }
     }
 
     /// Successful runs, each with its tick and its start.

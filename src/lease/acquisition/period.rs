@@ -24,6 +24,7 @@ pub(in crate::lease) struct JobOptions {
     /// 0 for an ordinary lease.
     pub(in crate::lease) period_ms: u64,
     pub(in crate::lease) retry_failed: bool,
+    pub(in crate::lease) accepts_repeats: bool,
     /// How long before the start of the acquisition the job's tick was.
     pub(in crate::lease) late_by: Duration,
 }

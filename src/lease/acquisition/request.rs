@@ -36,6 +36,9 @@ pub(in crate::lease) struct RequestState {
     pub(super) has_requested: AtomicBool,
     /// Whether the cluster has found an attempt too old. The next lease ids [say so](LeaseId::is_retry).
     pub(super) was_too_old: AtomicBool,
+    /// For a job: the last lease id that the lease table has seen. If another attempt follows, the caller never got that
+    /// lease, so an expiry of it is no run (`src/state_machine/runs.rs`).
+    last_run_id: Mutex<Option<Box<LeaseId>>>,
 }
 
 /// How far the queue has come with the present attempt.
@@ -112,6 +115,8 @@ impl Acquisition {
             late_ms: self.job.late_ms(now.since(self.started_at)),
             set: self.options.set.clone(),
             program: self.options.program.clone(),
+            needs_durable_voters: self.job.has_period() && !self.job.accepts_repeats,
+            unused_lease_id: lock(&self.requests.last_run_id).as_deref().copied(),
         })
     }
 
@@ -142,6 +147,9 @@ impl Acquisition {
                     outcome,
                     Outcome::Granted { .. } | Outcome::GrantedAny { .. } | Outcome::Queued { .. }
                 );
+                if self.job.has_period() && !matches!(outcome, Outcome::TooOld { .. }) {
+                    *lock(&self.requests.last_run_id) = Some(Box::new(cancel.id));
+                }
                 Ok(Some(AcquireReply { outcome, sent, repeated, cancel }))
             }
             // Nothing is to cancel: the queue reports an overload only if no copy had an effect.

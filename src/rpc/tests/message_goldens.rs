@@ -57,6 +57,8 @@ fn acquire() -> Acquire {
         period_ms: LARGE,
         retry_failed: true,
         late_ms: 0,
+        needs_durable_voters: false,
+        unused_lease_id: None,
         set: None,
         program: None,
     }
@@ -467,6 +469,8 @@ fn largest_requests_are_within_the_limit() {
         lock_delay_ms: u64::MAX,
         period_ms: u64::MAX,
         late_ms: u64::MAX,
+        needs_durable_voters: true,
+        unused_lease_id: Some(LeaseId::from_bits(u128::MAX)),
         retry_failed: true,
         set: None,
         program: Some(AgentName::new("p".repeat(limits::AGENT_NAME_BYTES_MAX)).unwrap()),

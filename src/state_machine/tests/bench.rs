@@ -73,6 +73,8 @@ impl TableBench {
             period_ms: 0,
             retry_failed: false,
             late_ms: 0,
+            needs_durable_voters: false,
+            unused_lease_id: None,
             set,
             program,
         }));

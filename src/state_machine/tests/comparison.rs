@@ -191,6 +191,9 @@ impl Comparison {
                 let mode = mode_of(*mode);
                 let is_retry = self.ids.len() % 3 == 2;
                 let lease_id = LeaseId::of_attempt((self.ids.len() as u128 + 1) << 100, is_retry);
+                // Mostly the id that may repeat the run, whichever agent asks.
+                let heir = self.table.runs.get(&name(*n)).and_then(|run| run.heir);
+                let unused_lease_id = [heir, self.ids.last().copied(), heir, None][self.ids.len() % 4];
                 self.ids.push(lease_id);
                 let command = Command::Acquire(Acquire {
                     name: name(*n),
@@ -206,6 +209,8 @@ impl Comparison {
                     period_ms: if *run > 0 && mode == Mode::Exclusive { 100 } else { 0 },
                     retry_failed: *run == 2,
                     late_ms: 40 * (*a as u64 % 4),
+                    needs_durable_voters: false,
+                    unused_lease_id,
                     set: None,
                     program: None,
                 });

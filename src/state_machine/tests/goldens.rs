@@ -47,6 +47,8 @@ fn acquire() -> Acquire {
         period_ms: 0,
         retry_failed: false,
         late_ms: 0,
+        needs_durable_voters: false,
+        unused_lease_id: None,
         set: None,
         program: None,
     }
@@ -267,6 +269,30 @@ fn encoding_of_ticks_matches_golden_files() {
     assert_eq!((table.runs.len(), table.counts().leases, table.counts().waiters), (1, 1, 1));
     let golden = golden::check_unversioned("v4/table/snapshot", &table.snapshot().to_bytes());
     assert_eq!(LeaseTable::restore(&golden).unwrap().snapshot().to_bytes(), golden);
+}
+
+#[test]
+fn encoding_of_unused_runs_matches_golden_files() {
+    const NOW: u64 = 1_700_000_000_000;
+    let run = Acquire { lease_id: id(1), seen: 0, period_ms: 1_000, ..acquire() };
+    let again =
+        Acquire { lease_id: id(2), needs_durable_voters: true, unused_lease_id: Some(id(1)), ..run.clone() };
+    golden::check(
+        "table/command_acquire_again",
+        &Entry { wall_unix_ms: NOW, command: Command::Acquire(again) },
+    );
+
+    let mut table = LeaseTable::new();
+    table.raise_version(EXACT_RUNS_VERSION);
+    let expire = Command::Expire { term: 1, targets: vec![(id(1), Some(Token::new(8)))] };
+    let commands = [Command::Bootstrap { tokens_above: Token::new(7) }, Command::Acquire(run), expire];
+    for (index, command) in (1..).zip(commands) {
+        table.apply(index, 1, &Entry { wall_unix_ms: NOW + index, command }, &mut Vec::new());
+    }
+    assert_eq!(Vec::from_iter(table.runs.values().map(|run| run.heir)), [Some(id(1))]);
+    let golden =
+        golden::check_unversioned("v6/table/snapshot_with_expired_run", &table.snapshot().to_bytes());
+    assert_eq!(LeaseTable::restore(&golden).unwrap().runs, table.runs);
 }
 
 #[test]

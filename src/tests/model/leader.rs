@@ -406,6 +406,8 @@ impl ModelState {
                 period_ms: 0,
                 retry_failed: false,
                 late_ms: 0,
+                needs_durable_voters: false,
+                unused_lease_id: None,
                 set: None,
                 program: None,
             }),

@@ -13,7 +13,7 @@ use super::{
 };
 
 /// The types whose methods are settings.
-const OWNERS: [&str; 4] = ["AgentBuilder::", "ClientBuilder::", "Client::", "Secret::"];
+const OWNERS: [&str; 5] = ["AgentBuilder::", "ClientBuilder::", "Client::", "LeaseRequest::", "Secret::"];
 /// The fields of a log record that have the line of an error. All others have values, such as names and paths.
 const LOG_FIELDS: [&str; 5] = ["message", "error", "reason", "detail", "failure"];
 

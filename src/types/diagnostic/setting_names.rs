@@ -28,7 +28,9 @@ const REGULAR: [&str; 20] = [
 ];
 
 /// The others: method, flag, variable, Python argument. Where one of them doesn't exist, it is the nearest thing.
-const IRREGULAR: [[&str; 4]; 10] = [
+const IRREGULAR: [[&str; 4]; 12] = [
+    ["accept_repeats", "--accept-repeats", "--accept-repeats", "accept_repeats=True"],
+    ["retry_failed", "--retry-failed", "--retry-failed", "retry_failed=True"],
     ["agents", "--connect", "LEASEHOLD_CONNECT", "agents="],
     ["founders", "--founder", "LEASEHOLD_FOUNDER", "founders="],
     ["from_ticket", "LEASEHOLD_TICKET or --ticket-file", "LEASEHOLD_TICKET", "ticket= or ticket_file="],

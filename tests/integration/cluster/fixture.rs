@@ -265,3 +265,9 @@ pub async fn start_test_cluster(size: usize) -> TestCluster {
     open_files::reserve();
     TestCluster::start(size).await.unwrap()
 }
+
+/// The only agent of a cluster over TCP, without a data directory.
+pub(super) fn builder_in_memory() -> leasehold::AgentBuilder {
+    let (addresses, ttl) = (free_addresses(1), Duration::from_secs(2));
+    Agent::builder("in-memory").listen(&addresses[0]).founders(addresses).ttl(ttl).memory_ttl_max(ttl)
+}

@@ -154,9 +154,40 @@ async fn job_over_http_runs_once_per_period() {
     let (status, problem) = http.post(1, "/v1/acquire", &acquire).await;
     assert!(status == 409 && problem["type"].as_str().unwrap().ends_with("#already-ran"), "{problem}");
     assert!(problem["detail"].as_str().unwrap().contains("exit code 3"), "{problem}");
+    assert_eq!(problem["last_run"]["failed"], true);
     acquire["lease_id"] = LEASE_IDS[2].into();
     acquire["retry_failed"] = true.into();
     assert_eq!(http.post(2, "/v1/acquire", &acquire).await.0, 200);
+    drop(http);
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn job_over_http_accepts_repeats_and_names_the_grant_that_it_never_saw() {
+    let mut cluster = Cluster::start_in_real_time(1).await;
+    cluster.stop_all().await;
+    cluster.agents = vec![super::fixture::builder_in_memory().start().await.unwrap()];
+    let http = Listeners::open(&cluster).await;
+    let mut acquire = acquire_body(LEASE_IDS[0]);
+    acquire["once_per_ms"] = 3_600_000.into();
+    let (status, problem) = http.post(0, "/v1/acquire", &acquire).await;
+    let names = |remedy| problem["detail"].as_str().unwrap().contains(remedy);
+    assert!(status == 422 && names("--data-dir") && names("`accept_repeats`"), "{problem}");
+
+    // The answer is lost, and the lease expires.
+    acquire["accept_repeats"] = true.into();
+    acquire["ttl_ms"] = 2_000.into();
+    ask_until("the new cluster", async || http.post(0, "/v1/acquire", &acquire).await.0 == 200).await;
+    let name = acquire["name"].as_str().unwrap().to_owned();
+    ask_until("the expiry", async || cluster.agents[0].holder(&name).await.unwrap().is_none()).await;
+
+    acquire["lease_id"] = LEASE_IDS[1].into();
+    assert_eq!(http.post(0, "/v1/acquire", &acquire).await.0, 409);
+    acquire["lease_id"] = LEASE_IDS[2].into();
+    acquire["unused_lease_id"] = "none".into();
+    assert_eq!(http.post(0, "/v1/acquire", &acquire).await.0, 400);
+    acquire["unused_lease_id"] = LEASE_IDS[0].into();
+    assert_eq!(http.post(0, "/v1/acquire", &acquire).await.0, 200);
     drop(http);
     cluster.stop_all().await;
 }

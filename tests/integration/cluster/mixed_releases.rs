@@ -1,7 +1,7 @@
 //! Two releases in one cluster. The newer one is artificial: it has the format version that only tests know, which
 //! changes messages, the log and a rule (`src/codec/tests/artificial_version.rs`).
 
-use std::future::Future;
+use std::{future::Future, time::Duration};
 
 use leasehold::{
     Agent, Client, StartError,
@@ -10,7 +10,7 @@ use leasehold::{
 use tokio::runtime::{self, Handle, Runtime};
 
 use super::{
-    fixture::{Cluster, free_addresses, wait_until, with_timeout},
+    fixture::{Cluster, builder_in_memory, free_addresses, wait_until, with_timeout},
     load::{Load, run_on},
     upgrade::read_files,
 };
@@ -18,15 +18,15 @@ use super::{
 /// The present format version. The runtime of the test belongs to this release.
 const PRESENT_VERSION: u8 = ARTIFICIAL_VERSION - 1;
 
-/// A runtime whose threads belong to the newer release. Its agents and clients must share it.
-struct NewerRelease(Option<Runtime>);
+/// A runtime whose threads belong to the release with this format version. Its agents and clients must share it.
+struct OtherRelease(Option<Runtime>);
 
-impl NewerRelease {
-    fn new() -> Self {
+impl OtherRelease {
+    fn new(version: u8) -> Self {
         let runtime = runtime::Builder::new_multi_thread()
             .worker_threads(2)
             .enable_all()
-            .on_thread_start(|| set_newest_version(ARTIFICIAL_VERSION))
+            .on_thread_start(move || set_newest_version(version))
             .build();
         Self(Some(runtime.unwrap()))
     }
@@ -36,7 +36,7 @@ impl NewerRelease {
     }
 }
 
-impl Drop for NewerRelease {
+impl Drop for OtherRelease {
     fn drop(&mut self) {
         // The test is async, so it must not wait for the threads.
         self.0.take().unwrap().shutdown_background();
@@ -80,7 +80,7 @@ fn assert_refused(error: &StartError) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_are_upgraded_and_go_back_under_load_until_all_know_the_new_version() {
-    let newer_release = NewerRelease::new();
+    let newer_release = OtherRelease::new(ARTIFICIAL_VERSION);
     let (old, new) = (Handle::current(), newer_release.handle().clone());
     let mut cluster = Cluster::start_durable(3).await;
     let client = Client::builder("client").agents(&cluster.addresses).connect().await.unwrap();
@@ -135,7 +135,7 @@ async fn members_are_upgraded_and_go_back_under_load_until_all_know_the_new_vers
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_that_was_down_during_the_switch_needs_the_new_release() {
-    let newer_release = NewerRelease::new();
+    let newer_release = OtherRelease::new(ARTIFICIAL_VERSION);
     let (old, new) = (Handle::current(), newer_release.handle().clone());
     let mut cluster = Cluster::start_durable(3).await;
     restart(&mut cluster, 2, &new).await;
@@ -150,4 +150,39 @@ async fn member_that_was_down_during_the_switch_needs_the_new_release() {
     cluster.agents[2] = start(&cluster, 2, &new).await.unwrap();
     wait_for_switch(&cluster, &[2]).await;
     cluster.stop_all().await;
+}
+
+#[tokio::test]
+async fn cluster_in_memory_refuses_no_job_of_release_0_1_8_and_none_before_its_upgrade() {
+    const FORMAT_OF_0_1_8: u8 = 5;
+    let older = OtherRelease::new(FORMAT_OF_0_1_8);
+    let job =
+        |cluster: &leasehold::ClusterHandle, name| cluster.lease(name).once_per(Duration::from_secs(60));
+
+    let agent = builder_in_memory().start().await.unwrap();
+    let refused = job(&agent, "a").acquire().await.unwrap_err();
+    assert!(refused.to_string().contains("LeaseRequest::accept_repeats"), "{refused}");
+
+    let address = agent.status().address;
+    let client = Client::builder("older").agents([&address]).share_runtime(true);
+    let client = run_on(older.handle(), client.connect()).await.unwrap();
+    let request = job(&client, "a");
+    run_on(older.handle(), async { request.acquire().await.unwrap().release().await.unwrap() }).await;
+
+    agent.shutdown().await;
+
+    // An older member keeps the cluster at its format.
+    let addresses = free_addresses(2);
+    let ttl = Duration::from_secs(2);
+    let builder = |n: usize| {
+        Agent::builder(format!("agent-{n}"))
+            .listen(&addresses[n])
+            .founders(&addresses)
+            .ttl(ttl)
+            .memory_ttl_max(ttl)
+    };
+    let (newer, old) =
+        tokio::join!(builder(0).start(), run_on(older.handle(), builder(1).share_runtime(true).start()));
+    let (newer, _old) = (newer.unwrap(), old.unwrap());
+    job(&newer, "b").acquire().await.unwrap().release().await.unwrap();
 }

@@ -48,6 +48,7 @@ from ._agent import Agent
 from ._client import Client, aconnect, ainit, alocal, aper_host, connect, init, local, per_host
 from ._cluster import Cluster, Election, Tls
 from ._errors import (
+    AlreadyFailed,
     AlreadyFormed,
     AlreadyRan,
     Cancelled,
@@ -76,6 +77,7 @@ __version__: str = _native.VERSION
 
 __all__ = [
     "Agent",
+    "AlreadyFailed",
     "AlreadyFormed",
     "AlreadyRan",
     "Cancelled",

@@ -59,6 +59,7 @@ class _LeaseOptions(_CampaignOptions, total=False):
     lock_delay: Duration
     renew: bool
     retry_failed: bool
+    accept_repeats: bool
     program: str | None
 
 
@@ -152,6 +153,7 @@ class Cluster:
         renew: bool = True,
         once_per: Duration | None = None,
         retry_failed: bool = False,
+        accept_repeats: bool = False,
         program: str | None = None,
         watchdog: bool = False,
         yield_to: YieldTo = False,
@@ -169,8 +171,11 @@ class Cluster:
         - `renew`: whether the lease is renewed in the background. Otherwise call `Lease.extend`, or drop the lease
           and let it expire.
         - `once_per`: for a job that many hosts try to run, but only one runs in each period of so many seconds. All
-          others get `AlreadyRan`. The run has failed if its `with` block raises an exception.
+          others get `AlreadyRan`. The run has failed if its `with` block raises an exception. Then they get its
+          subclass `AlreadyFailed`. Unless most voters have data directories, the acquire raises `Rejected`.
         - `retry_failed`: with `once_per`, a failed run can be repeated in the same period.
+        - `accept_repeats`: with `once_per`, accepts a cluster in memory. If most of its agents restart at once, the job
+          can run again in the same period.
         - `program`: the deadlock group. A request passes the waiting sets that wait for a lease of its group, so that
           they don't deadlock. The default is this agent or client, or the `leasehold run` that has started this
           process. Give threads that work independently different values.
@@ -206,6 +211,7 @@ class Cluster:
             **yield_options(yield_to, yield_after),
             "once_per": seconds(once_per),
             "retry_failed": retry_failed,
+            "accept_repeats": accept_repeats,
             "program": _program_of_run() if program is None else checked_name_type(program, "`program`"),
         }
         return Lock(self._handle, Names((name,)), blocking, blocking_timeout, options)

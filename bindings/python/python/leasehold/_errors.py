@@ -30,6 +30,10 @@ class AlreadyRan(NotAcquired):
     """The job runs once per period (`once_per`), and has run in this period or runs now."""
 
 
+class AlreadyFailed(AlreadyRan):
+    """The job's run of this period has failed, so its work is not done. Only `retry_failed=True` repeats it."""
+
+
 class Cancelled(NothingHappened):
     """`Lock.cancel` has ended the wait for a lease."""
 

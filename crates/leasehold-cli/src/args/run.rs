@@ -54,11 +54,12 @@ Once per period: let cron start `leasehold run nightly --once-per 24h -- JOB` on
 every host. One of them runs the job. The others exit with code 0 and print
 nothing, except on a terminal. `leasehold holder nightly` shows the last run.
 A run fails if its exit code isn't 0, if the job is missing on that host, or if
-the host dies. A failed run counts for its period. With --retry-failed, hosts
-that try during the run wait for its result, and one of them repeats a failed
-run. A `run` without --once-per doesn't count for the period. The cluster
-remembers the last run of up to 10,000 jobs, for ten periods after its end.
-Without data directories, it forgets them if a majority restarts at once.
+the host dies. A failed run counts for its period: a later start runs nothing,
+says why, and exits with 79. With --retry-failed, hosts that try during the run
+wait for its result, and one of them repeats a failed run. A `run` without
+--once-per doesn't count for the period. The cluster remembers the last run of
+up to 10,000 jobs, for ten periods after its end. Unless most voters have data
+directories, it refuses the job, or needs --accept-repeats.
 
 Ticks: a tick is the moment at which `run` is started. The tick decides whether
 the job is due, however long `run` then waits, so a delayed run doesn't cost the
@@ -152,12 +153,12 @@ event and name (for a set, the first in sorted order).
   not_acquired    detail
   failed, note    detail
 
-Exit codes: the command's own; 0 if another host has run the job in this period
-(--once-per); 128 plus the signal's number if a signal ended
-it; 69 if the cluster didn't answer; 75 if the lease was not acquired in time;
-76 if it was lost, or if a process couldn't be killed; 126 if the command can't
-be executed; 127 if it was not found; 2 for a wrong command line; 1 for other
-errors.
+Exit codes: the command's own; 0 if another host runs the job, or has run it in
+this period (--once-per); 79 if that run has failed; 128 plus the signal's
+number if a signal ended it; 69 if the cluster didn't answer; 75 if the lease
+was not acquired in time; 76 if it was lost, or if a process couldn't be killed;
+126 if the command can't be executed; 127 if it was not found; 2 for a wrong
+command line; 1 for other errors.
 
 Example:
   leasehold run orders --wait 30s --connect app:7100 -- \\
@@ -212,6 +213,11 @@ pub(crate) struct RunArgs {
     /// If the last run failed, the job runs again in the same period
     #[arg(long, requires = "once_per", help_heading = SCHEDULE)]
     pub(crate) retry_failed: bool,
+    /// With --once-per: accept a cluster in memory
+    ///
+    /// If most of its agents restart at once, the job can run again in the same period
+    #[arg(long, requires = "once_per", help_heading = SCHEDULE)]
+    pub(crate) accept_repeats: bool,
 
     /// How long the lease outlives a crash
     ///

@@ -5,7 +5,9 @@ use std::{fs, time::Duration};
 use chrono::{DateTime, TimeDelta};
 use leasehold::Client;
 
-use crate::harness::{Cluster, LONG_TTL, Output, Process, SHORT_TTL, json_lines, wait_for};
+use crate::harness::{
+    Cluster, LONG_TTL, Output, Process, SHORT_TTL, free_addresses, json_lines, leasehold, wait_for,
+};
 
 /// Appends a line to a file, and exits with this code.
 fn job(cluster: &Cluster, exit_code: i32, options: &[&str]) -> Process {
@@ -64,7 +66,9 @@ fn failed_run_is_repeated_if_wanted() {
     let cluster = Cluster::start_one(LONG_TTL);
     assert_eq!(job(&cluster, 3, &[]).wait().code, 3);
     assert_eq!(cluster.holder("nightly")["last_run"]["exit_code"], 3);
-    assert_silent(&job(&cluster, 0, &[]).wait());
+    job(&cluster, 0, &[]).wait().assert(79, &["has failed", "exit code 3", "--retry-failed"]);
+    let events = json_lines(&job(&cluster, 0, &["--json"]).wait().stderr);
+    assert_eq!((&events[0]["last_run"]["failed"], &events[1]["event"]), (&true.into(), &"failed".into()));
     assert_eq!(runs(&cluster), 1, "without --retry-failed");
     assert_silent(&job(&cluster, 0, &["--retry-failed"]).wait());
     assert_silent(&job(&cluster, 0, &["--retry-failed"]).wait());
@@ -141,5 +145,39 @@ fn start_that_costs_the_job_a_run_says_so() {
     for output in ["half", "summer"].map(start) {
         output.assert(0, &["this run is skipped", "summer time"]);
         assert_eq!(output.stdout, "");
+    }
+}
+
+#[test]
+fn job_is_refused_unless_most_voters_are_durable_or_it_accepts_repeats() {
+    for (durable, count) in [(0, 1), (1, 2), (2, 3)] {
+        let dir = tempfile::tempdir().unwrap();
+        let addresses = &free_addresses::<3>()[..count];
+        let founders = addresses.join(",");
+        let start = |(index, address): (usize, &String)| {
+            let name = format!("agent-{index}");
+            let mut agent =
+                leasehold(&["agent", "--name", &name, "--listen", address, "--founder", &founders]);
+            if index < durable {
+                agent.arg("--data-dir").arg(dir.path().join(name));
+            }
+            Process::spawn(agent.args(["--memory-ttl-max", "4s", "--ttl", "4s"]))
+        };
+        let agents = Vec::from_iter(addresses.iter().enumerate().map(start));
+        wait_for("the agents", || {
+            agents.iter().all(|agent| agent.stdout().starts_with("ready ")).then_some(())
+        });
+
+        let job = |flags: &[&str]| {
+            let run = ["run", "nightly", "--once-per", "1h", "--connect", &founders];
+            Process::spawn(leasehold(&run).args(flags).args(["--", "echo", "ran"])).wait()
+        };
+        let mut output = job(&[]);
+        if 2 * durable <= count {
+            output.assert(1, &["twice", "--data-dir", "--accept-repeats"]);
+            assert_eq!(output.stdout, "");
+            output = job(&["--accept-repeats"]);
+        }
+        assert_eq!((output.code, output.stdout.as_str()), (0, "ran\n"), "{durable} of {count}: {output:?}");
     }
 }

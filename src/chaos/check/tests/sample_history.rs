@@ -48,6 +48,7 @@ pub(crate) fn add_change(history: &mut History, index: u64, at: Duration, bits: 
         lock_delay: Duration::ZERO,
         period: Duration::ZERO,
         tick_unix_ms: None,
+        retry_failed: false,
     };
     let entry =
         LoggedEntry { term: 1, at, wall_unix_ms: floor_ms(at), digest: index, changes: vec![changed] };

@@ -66,7 +66,7 @@ impl ReferenceModel {
         };
         let started_delay = self.lock_delays.iter().any(|(_, delay)| delay.lease_id == a.lease_id);
         let state = self.final_state(a.lease_id).or(started_delay.then_some(FinalState::Expired));
-        let can_run = self.can_run(&a.name, a.period_ms, a.retry_failed, tick.unwrap_or(wall));
+        let can_run = self.can_run(&a.name, a.lease_id, a.period_ms, a.retry_failed, tick.unwrap_or(wall));
         let ran = self.run_in_the_way(&a.name, a.period_ms).filter(|_| !can_run);
         match (state, ran.map(|run| Outcome::AlreadyRan(Box::new(run))).or_else(|| self.obstacle(&new))) {
             (Some(FinalState::Refused), Some(outcome)) => return outcome,
@@ -79,8 +79,9 @@ impl ReferenceModel {
         let is_valid = a.seen < index && self.last_token.is_some();
         if is_valid && a.period_ms > 0 {
             self.update_runs(wall, &a.name);
+            self.note_attempt(a);
         }
-        let can_run = self.can_run(&a.name, a.period_ms, a.retry_failed, tick.unwrap_or(wall));
+        let can_run = self.can_run(&a.name, a.lease_id, a.period_ms, a.retry_failed, tick.unwrap_or(wall));
         let has_run = self.runs.iter().any(|run| run.name == a.name);
         let names: usize = self.leases.iter().chain([&new]).map(|l| l.members().len()).sum();
         let full = names + self.lock_delays.len() > self.limits.leases;

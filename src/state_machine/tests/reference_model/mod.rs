@@ -220,7 +220,8 @@ impl ReferenceModel {
         let lease = self.take(id);
         let has_period = lease.period_ms > 0;
         let is_run = has_period && reason != EndReason::Cancelled;
-        let run = is_run.then(|| self.run_of(&lease));
+        let attempts = if reason == EndReason::Expired && self.version >= 6 { vec![id] } else { vec![] };
+        let run = is_run.then(|| ModelRun { attempts, ..self.run_of(&lease) });
         let ModelLease { name, owner, revocation, delay_ms, set, .. } = lease;
         let has_delay = reason == EndReason::Expired && delay_ms > 0;
         let reason = match revocation.clone() {
@@ -254,7 +255,13 @@ impl ReferenceModel {
         if has_period {
             let waiters: Vec<_> = self.waiters(&name).into_iter().cloned().collect();
             for waiter in waiters.into_iter().filter(|waiter| is_run || waiter.tick.is_some()) {
-                if !self.can_run(&name, waiter.period_ms, waiter.retry_failed, waiter.tick.unwrap_or(wall)) {
+                if !self.can_run(
+                    &name,
+                    waiter.id,
+                    waiter.period_ms,
+                    waiter.retry_failed,
+                    waiter.tick.unwrap_or(wall),
+                ) {
                     self.remove_waiter(index, waiter.id, FinalState::Refused, out);
                 }
             }

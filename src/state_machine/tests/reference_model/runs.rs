@@ -18,6 +18,8 @@ pub(super) struct ModelRun {
     pub(super) duration: Option<u64>,
     pub(super) exit_code: Option<i32>,
     pub(super) tick: Option<u64>,
+    /// If its lease has expired: that id, and then each id whose acquire has named the one before it.
+    pub(super) attempts: Vec<LeaseId>,
 }
 
 /// The earliest tick after this run.
@@ -56,7 +58,18 @@ impl ReferenceModel {
             _ => {}
         }
         let (owner, token) = (lease.owner.clone(), lease.token.unwrap());
-        ModelRun { name, owner, token, period_ms, period_start, start, duration: None, exit_code: None, tick }
+        ModelRun {
+            name,
+            owner,
+            token,
+            period_ms,
+            period_start,
+            start,
+            duration: None,
+            exit_code: None,
+            tick,
+            attempts: vec![],
+        }
     }
 
     /// Corrects runs that lie in the future, and forgets old ones.
@@ -100,8 +113,25 @@ impl ReferenceModel {
         })
     }
 
-    pub(super) fn can_run(&self, name: &Name, period_ms: u64, retry_failed: bool, tick: u64) -> bool {
+    pub(super) fn note_attempt(&mut self, a: &Acquire) {
+        for run in self.runs.iter_mut().filter(|run| run.name == a.name && run.owner.agent == a.owner.agent) {
+            if a.unused_lease_id.is_some_and(|unused| run.attempts.ends_with(&[unused])) {
+                run.attempts.push(a.lease_id);
+            }
+        }
+    }
+
+    pub(super) fn can_run(
+        &self,
+        name: &Name,
+        id: LeaseId,
+        period_ms: u64,
+        retry_failed: bool,
+        tick: u64,
+    ) -> bool {
         let Some(last) = self.latest_run(name).filter(|_| period_ms > 0) else { return true };
-        next_run(&last, period_ms) <= tick || (retry_failed && last.exit_code != Some(0))
+        next_run(&last, period_ms) <= tick
+            || (retry_failed && last.exit_code != Some(0))
+            || last.attempts.ends_with(&[id])
     }
 }

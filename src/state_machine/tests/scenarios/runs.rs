@@ -293,3 +293,82 @@ fn nothing_needs_the_new_format_before_all_members_know_it() {
     let _released_program = crate::codec::artificial_version::enter_program(1);
     LeaseTable::restore(&snapshot).unwrap();
 }
+
+/// The lease of agent `a1` has expired, and counts as the run of the day.
+fn with_expired_run(version: u8) -> Scenario {
+    let mut scenario = Scenario::new();
+    scenario.table.raise_version(version);
+    scenario.acquire_at(START, run(1));
+    scenario.expire_at(START, 1);
+    scenario
+}
+
+impl Scenario {
+    fn expire_at(&mut self, at: u64, n: u128) {
+        let token = self.table.holder(&name("orders")).filter(|_| self.holds(n)).map(|view| view.lease.token);
+        let expired = self.apply_at(at, Command::Expire { term: 1, targets: vec![(id(n), token)] });
+        assert_eq!(expired, Outcome::Expired { count: 1 });
+    }
+}
+
+/// Attempt `n` of agent `a1`, which names an earlier one.
+fn attempt(n: u128, unused: u128) -> Acquire {
+    Acquire { lease_id: id(n), unused_lease_id: Some(id(unused)), ..run(1) }
+}
+
+#[test]
+fn only_the_waiter_that_names_its_unseen_grant_repeats_it_and_only_once() {
+    let mut scenario = with_expired_run(EXACT_RUNS_VERSION);
+    assert!(scenario.last_run().has_failed());
+    assert_ran(&scenario.acquire_at(START, Acquire { lease_id: id(2), ..run(1) }), 1);
+    assert_ran(&scenario.acquire_at(START, attempt(3, 2)), 1);
+    assert_ran(&scenario.acquire_at(START, Acquire { unused_lease_id: Some(id(1)), ..run(4) }), 1);
+
+    assert_granted(&scenario.acquire_at(START + HOUR, attempt(5, 1)));
+    assert!(!scenario.last_run().has_failed());
+    assert_ran(&scenario.acquire_at(START + HOUR, attempt(6, 1)), 1);
+
+    // Its holder dies during the job. A late request of the same call must not run it again.
+    scenario.expire_at(START + HOUR, 5);
+    assert_ran(&scenario.acquire_at(START + HOUR, attempt(7, 1)), 1);
+}
+
+#[test]
+fn right_to_repeat_an_unseen_grant_survives_attempts_that_get_no_turn() {
+    let mut scenario = with_expired_run(EXACT_RUNS_VERSION);
+    assert_granted(&scenario.acquire_at(START, acquire(9)));
+    assert_eq!(scenario.acquire_at(START, attempt(2, 1)), Outcome::Queued { position: 1 });
+    scenario.expire_at(START, 2);
+    assert_eq!(scenario.acquire_at(START, attempt(3, 2)), Outcome::Queued { position: 1 });
+    scenario.end_run_at(START, 9, None);
+    assert!(scenario.holds(3));
+}
+
+#[test]
+fn unseen_grant_is_not_repeated_after_another_host_has_run_the_job() {
+    let mut scenario = with_expired_run(EXACT_RUNS_VERSION);
+    assert_granted(&scenario.acquire_at(START, run_again(2)));
+    assert_eq!(scenario.last_run().agent, agent(2));
+    assert_ran(&scenario.acquire_at(START, attempt(3, 1)), 2);
+    scenario.end_run_at(START, 2, Some(1));
+    assert_ran(&scenario.acquire_at(START, attempt(4, 3)), 2);
+}
+
+#[test]
+fn run_that_was_released_or_has_an_older_format_can_not_be_named() {
+    let mut scenario = with_expired_run(EXACT_RUNS_VERSION - 1);
+    assert_ran(&scenario.acquire_at(START, attempt(2, 1)), 1);
+
+    scenario.table.raise_version(EXACT_RUNS_VERSION);
+    assert_granted(&scenario.acquire_at(START + DAY, attempt(3, 2)));
+    scenario.end_run_at(START + DAY, 3, None);
+    assert_ran(&scenario.acquire_at(START + DAY, attempt(4, 3)), 1);
+}
+
+#[test]
+fn log_of_an_older_format_gets_neither_new_field() {
+    let request = Command::Acquire(Acquire { needs_durable_voters: true, ..attempt(2, 1) });
+    let plain = Acquire { lease_id: id(2), ..run(1) };
+    assert_eq!(request.clone().for_version(|| EXACT_RUNS_VERSION - 1), Command::Acquire(plain));
+    assert_eq!(request.for_version(|| EXACT_RUNS_VERSION), Command::Acquire(attempt(2, 1)));
+}

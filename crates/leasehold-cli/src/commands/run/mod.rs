@@ -72,7 +72,7 @@ use std::{
     time::Duration,
 };
 
-use leasehold::{Client, Lease, Released, diagnostics::Diagnostic};
+use leasehold::{AcquireError, Client, Lease, Released, diagnostics::Diagnostic};
 use rustix::process::{Signal, geteuid};
 
 use self::{
@@ -81,7 +81,7 @@ use self::{
 };
 use crate::{
     args::{RunArgs, SignalTarget},
-    error::{CliError, LEASE_LOST, describe_error},
+    error::{CliError, LEASE_LOST, PERIOD_FAILED, describe_error},
     runtime::{self, Either, select2},
     signals::Signals,
     standard_error,
@@ -149,10 +149,17 @@ async fn acquire_and_run(mut args: RunArgs, reporter: &Reporter) -> Result<Exit,
             limit.wait = None;
             run_and_release(&client, lease, &nesting, &args, &mut signals, reporter).await
         }
-        // Not a failure: cron sends a mail for each one.
         Either::First(Err(NotAcquired::AlreadyRan { run, skipped })) => {
             reporter.already_ran(&run, skipped.as_deref());
-            Ok(Exit::Code(0))
+
+            // A supervisor that starts a failed job again must not see a success. Any other skip is no failure: cron
+            // would send a mail for each one.
+            if run.has_failed() {
+                let error = AcquireError::AlreadyRan { name: requested.first.clone(), run };
+                Err(CliError::with_exit_code(PERIOD_FAILED, error))
+            } else {
+                Ok(Exit::Code(0))
+            }
         }
         Either::First(Err(NotAcquired::Failed(error))) => Err(error),
         Either::Second(signal) => Ok(Exit::after_signal(signal)),

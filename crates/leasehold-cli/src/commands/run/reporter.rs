@@ -128,7 +128,7 @@ impl Reporter {
         }
         if self.json {
             self.write_event(Kind::Message, "already_ran", json!({ "last_run": http::json::run(run) }));
-        } else if self.is_terminal && skipped.is_none() {
+        } else if self.is_terminal && skipped.is_none() && !run.has_failed() {
             self.note(&format!("{:?} {run}", self.name.borrow()));
         }
     }

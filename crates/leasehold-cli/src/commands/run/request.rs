@@ -106,6 +106,9 @@ impl RequestedNames {
         if args.retry_failed {
             request = request.retry_failed();
         }
+        if args.accept_repeats {
+            request = request.accept_repeats();
+        }
         if let Some(text) = &args.metadata {
             request = request.metadata(text.clone());
         }

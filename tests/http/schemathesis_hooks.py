@@ -6,10 +6,11 @@ import re
 
 import schemathesis
 from schemathesis import Case, HookContext, Response
-from schemathesis.core.failures import Failure
+from schemathesis.core.failures import AcceptedNegativeData, Failure
 from schemathesis.openapi.checks import RejectedPositiveData
 
 WAIT_MS_MAX = 100
+INT64_MAX = 2**63 - 1
 DESCRIBED_IN_WORDS = {
     400: [
         r"`lease_id` must be random",
@@ -25,8 +26,16 @@ DESCRIBED_IN_WORDS = {
 }
 
 
+def is_beyond_int64(fields: object) -> bool:
+    values = fields.values() if isinstance(fields, dict) else []
+    return any(re.fullmatch(r"\d+", str(value)) and int(value) > INT64_MAX for value in values)
+
+
 @schemathesis.hook
 def filter_failure(context: HookContext, failure: Failure, case: Case, response: Response) -> bool:
+    # The format `int64` is for generators. The server takes a larger limit or time as the largest one.
+    if isinstance(failure, AcceptedNegativeData):
+        return not any(is_beyond_int64(fields) for fields in (case.query, case.body))
     if not isinstance(failure, RejectedPositiveData):
         return True
     detail = response.json()["detail"]

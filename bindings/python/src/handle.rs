@@ -7,7 +7,7 @@ use std::{
 };
 
 use leasehold::{
-    Agent, HolderInfo, MemberReport, Mode, Name, Token, WaiterInfo,
+    Agent, ClusterHandle, HolderInfo, MemberReport, Mode, Name, ReadError, Token, WaiterInfo,
     diagnostics::{Diagnostic, SettingNames},
     leases::Waiters,
 };
@@ -179,16 +179,9 @@ impl Handle {
     fn leases(&self, py: Python<'_>, prefix: String) -> PyResult<Call> {
         let connection = self.open_connection(py)?;
         Call::start(py, async move {
-            let mut all: Vec<(Name, HolderInfo)> = Vec::new();
-            loop {
-                let after = all.last().map(|(name, holder)| (name, holder.token));
-                let (page, more) = connection.leases(&prefix, after, usize::MAX).await?;
-                all.extend(page);
-                if !more {
-                    let all = all.into_iter().map(|(name, holder)| (name.to_string(), holder.into()));
-                    return Ok::<Vec<(_, HolderFields)>, Failure>(all.collect());
-                }
-            }
+            let all = all_leases(&connection, &prefix).await?;
+            let all = all.into_iter().map(|(name, holder)| (name.to_string(), holder.into()));
+            Ok::<Vec<(_, HolderFields)>, Failure>(all.collect())
         })
     }
 
@@ -255,7 +248,7 @@ impl Handle {
                 if current {
                     watch = watch.with_current_leases();
                 }
-                Watch::new(watch)
+                Watch::new(watch, connection.clone(), name, prefix)
             })
         })
     }
@@ -365,6 +358,22 @@ impl Handle {
             connection.close().await;
             Ok::<_, leasehold::Error>(())
         })
+    }
+}
+
+/// The leases of all pages.
+pub(crate) async fn all_leases(
+    cluster: &ClusterHandle,
+    prefix: &str,
+) -> Result<Vec<(Name, HolderInfo)>, ReadError> {
+    let mut all: Vec<(Name, HolderInfo)> = Vec::new();
+    loop {
+        let after = all.last().map(|(name, holder)| (name, holder.token));
+        let (page, more) = cluster.leases(prefix, after, usize::MAX).await?;
+        all.extend(page);
+        if !more {
+            return Ok(all);
+        }
     }
 }
 

@@ -3,16 +3,25 @@
 //! `fill` waits until an element is ready, and `take` returns it. The result of a cancelled call is discarded, so it must
 //! not contain the element.
 
-use std::sync::{Arc, Mutex};
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
+use leasehold::{Change, ChangeKind, HolderInfo, Name, ReadError};
 use pyo3::prelude::*;
 
 use crate::{
     call::Call,
+    connection::Connection,
     errors::{Failure, inherited},
+    handle::all_leases,
     process::{ProcessBound, lock},
     reports::{ChangeFields, LeaderFields},
 };
+
+/// The pause after a failed listing.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 pub(crate) struct Stream<S, T> {
     pub(crate) source: tokio::sync::Mutex<S>,
@@ -40,18 +49,73 @@ impl<S, T> Stream<S, T> {
     }
 }
 
+/// The library's watch, with all current leases in place of their first page.
+struct Changes {
+    watch: leasehold::Watch,
+    connection: Connection,
+    name: String,
+    is_prefix: bool,
+    /// The change whose leases are being listed. It is here, so that a cancellation doesn't lose it.
+    next: Option<Change>,
+}
+
+impl Changes {
+    /// `None` when the agent or client has stopped. Cancel-safe.
+    async fn next(&mut self) -> Option<Change> {
+        if self.next.is_none() {
+            self.next = self.watch.next().await;
+        }
+
+        if let ChangeKind::CurrentLeases { complete: false, .. } = self.next.as_ref()?.kind {
+            let all = self.list().await?;
+            if let ChangeKind::CurrentLeases { leases, .. } = &mut self.next.as_mut()?.kind {
+                *leases = all;
+            }
+        }
+        self.next.take()
+    }
+
+    /// Like the watch itself, this waits through an outage.
+    async fn list(&self) -> Option<Vec<(Name, HolderInfo)>> {
+        let mut has_warned = false;
+        loop {
+            match all_leases(&self.connection, &self.name).await {
+                Ok(mut all) => {
+                    all.retain(|(name, _)| self.is_prefix || name.as_str() == self.name);
+                    return Some(all);
+                }
+                Err(ReadError::Stopped { .. }) => return None,
+                Err(error) if !has_warned => {
+                    has_warned = true;
+                    tracing::warn!(target: "leasehold", "the watch of {:?} waits for its current leases: {error}", self.name);
+                }
+                Err(_) => {}
+            }
+
+            #[expect(clippy::disallowed_methods, reason = "decides only when it asks again")]
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+}
+
 /// The changes of names.
 #[pyclass(frozen, module = "leasehold._native")]
 pub(crate) struct Watch {
-    stream: ProcessBound<Arc<Stream<leasehold::Watch, ChangeFields>>>,
+    stream: ProcessBound<Arc<Stream<Changes, ChangeFields>>>,
 }
 
 impl Watch {
-    pub(crate) fn new(watch: leasehold::Watch) -> Self {
-        Self { stream: ProcessBound::new(Arc::new(Stream::new(watch))) }
+    pub(crate) fn new(
+        watch: leasehold::Watch,
+        connection: Connection,
+        name: String,
+        is_prefix: bool,
+    ) -> Self {
+        let changes = Changes { watch, connection, name, is_prefix, next: None };
+        Self { stream: ProcessBound::new(Arc::new(Stream::new(changes))) }
     }
 
-    fn stream(&self) -> PyResult<&Arc<Stream<leasehold::Watch, ChangeFields>>> {
+    fn stream(&self) -> PyResult<&Arc<Stream<Changes, ChangeFields>>> {
         self.stream.get().map_err(|parent| inherited("this watch", parent))
     }
 }

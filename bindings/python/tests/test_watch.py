@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from conftest import with_short_timeout
+import asyncio
+
+import pytest
+from conftest import LONG, with_short_timeout
 from leasehold import Client, Leader
 
 
@@ -21,6 +24,29 @@ def test_watch_reports_changes_in_order(client: Client, other: Client, name: str
         assert next(own).kind == "granted"
         current = next(client.watch(name, current=True))
         assert current.kind == "current_leases" and current.leases and current.leases[0][0] == name
+
+
+@pytest.mark.parametrize("prefix", [True, False])
+def test_watch_reports_all_current_leases(client: Client, name: str, prefix: bool) -> None:
+    async def acquire(number: int) -> int:
+        lock = client.lock(f"{name}/{number}" if prefix else name, ttl=LONG, shared=True)
+        return (await lock.aacquire()).token
+
+    async def main() -> None:
+        tokens = [token for _ in range(3) for token in await asyncio.gather(*map(acquire, range(400)))]
+        await client.lock(f"{name}-longer", ttl=LONG).aacquire()
+        async with await client.awatch(f"{name}/" if prefix else name, prefix=prefix, current=True) as changes:
+            # A cancelled wait loses nothing.
+            patience = 0.0001
+            while not (await asyncio.wait([current := asyncio.create_task(anext(changes))], timeout=patience))[0]:
+                current.cancel()
+                patience *= 2
+            assert sorted(holder.token for _, holder in current.result().leases) == sorted(tokens)
+
+            token = await acquire(400)
+            assert (await anext(changes)).token == token
+
+    asyncio.run(main())
 
 
 def test_watch_ends_with_its_client(client: Client, name: str) -> None:

@@ -185,7 +185,10 @@ class Change:
     reason: str | None
     """Why the lease ended or was revoked."""
     leases: list[tuple[str, Holder]] | None
-    """All names that are held, with their holders: only for `current_leases`."""
+    """All names that are held, with their holders: only for `current_leases`.
+
+    More than 1000 are read in several steps. Then the list can already show changes that the watch reports after it.
+    """
     lagged: bool
     """Whether changes before this one were missed."""
     set: SetInfo | None = None

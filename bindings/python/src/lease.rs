@@ -1,7 +1,8 @@
 //! [`Lease`]: a lease that Python holds.
 //!
 //! A close of its agent or client releases it only if that close counts as the program's release: see [`release_at_close`].
-//! Before the library has ended it, a close can *stop* it: then it is lost for Python.
+//! Before the library has ended it, a close can *stop* it: then it is lost for Python. The end of a block does the same
+//! while threads of the block still run: see [`Lease::end_block`].
 
 use std::{
     future::poll_fn,
@@ -12,18 +13,20 @@ use std::{
         atomic::{AtomicBool, Ordering},
     },
     task::{Context, Poll, Waker},
+    time::Duration,
 };
 
 use leasehold::{
     AgentName, LossReason, Name, TransferError, TransferTo, diagnostics::Diagnostic, shards::Shard,
 };
 use pyo3::prelude::*;
-use tokio::sync::SetOnce;
+use tokio::sync::{SetOnce, watch};
 
 use crate::{
     call::Call,
     connection::Connection,
     errors::{Failure, lost_by_fork, rejected, to_python},
+    handle::duration,
     log,
     process::{ProcessBound, lock},
     reports::WaiterFields,
@@ -62,8 +65,12 @@ impl Drop for Lease {
         }
 
         // Python drops it in a garbage collection or at its exit, while the database may still be open. Dropping the library's
-        // lease would free the name of a lost lease, and disarm a watchdog.
-        shared.lease().expire_if_lost();
+        // lease would free the name of a lease that has ended, and disarm a watchdog.
+        let lease = shared.lease();
+        lease.expire_if_lost();
+        if lease.check().is_err() {
+            lease.leave_to_expire();
+        }
         if self.has_watchdog {
             mem::forget(shared.clone());
         }
@@ -77,8 +84,12 @@ struct Shared {
     transfer: tokio::sync::Mutex<()>,
     /// Whether the holder has released or transferred the lease, even if it was lost before.
     is_given_up: AtomicBool,
-    /// Set when the lease is stopped.
-    stopped: SetOnce<()>,
+    /// Why the lease is stopped.
+    stopped: SetOnce<LossReason>,
+    /// How many calls of `asyncio.to_thread` run under its block: see `leasehold/_block_threads.py`.
+    threads: watch::Sender<usize>,
+    /// Whether its block has ended before those threads. Then only their end releases it.
+    is_kept_for_threads: AtomicBool,
     /// The shard that the lease is for. Dropping it releases the lease.
     shard: Option<Shard>,
     /// `None` unless a function of Python chooses the waiters to yield to.
@@ -93,10 +104,8 @@ impl Shared {
     }
 
     fn check_not_stopped(&self) -> Result<(), Failure> {
-        if !self.stopped.initialized() {
-            return Ok(());
-        }
-        let (lease, reason) = (self.lease(), Box::new(self.connection.loss_at_close()));
+        let Some(reason) = self.stopped.get() else { return Ok(()) };
+        let (lease, reason) = (self.lease(), Box::new(reason.clone()));
         Err(Failure::Stopped { name: lease.name().clone(), token: lease.token(), reason })
     }
 
@@ -109,7 +118,7 @@ impl Shared {
     fn stop(&self) -> bool {
         let is_valid = self.lease().check().is_ok();
         if is_valid {
-            let _was_stopped = self.stopped.set(());
+            let _was_stopped = self.stopped.set(self.connection.loss_at_close());
         }
         is_valid
     }
@@ -127,6 +136,35 @@ impl Shared {
                 lease.ttl()
             );
         }
+    }
+
+    fn has_threads(&self) -> bool {
+        *self.threads.borrow() > 0 || self.is_kept_for_threads.load(Ordering::Acquire)
+    }
+
+    async fn release_after_threads(&self, exit_code: i32, patience: Duration) {
+        let mut threads = self.threads.subscribe();
+        let mut ended = pin!(async { drop(threads.wait_for(|count| *count == 0).await) });
+
+        #[expect(clippy::disallowed_methods, reason = "an expiry is always safe")]
+        let is_late = tokio::time::timeout(patience, ended.as_mut()).await.is_err();
+        if is_late {
+            let lease = self.lease();
+            lease.leave_to_expire();
+            let watchdog = if lease.has_watchdog() { ", and its watchdog stays armed" } else { "" };
+            tracing::warn!(
+                target: "leasehold",
+                "the lease on {:?} is left to expire{watchdog}, because a thread of `asyncio.to_thread` still runs {patience:?} \
+                 after the end of its block; let that thread end when `lease.check()` fails",
+                lease.name()
+            );
+            // The release may still come in time to disarm the watchdog.
+            ended.await;
+        }
+
+        // Nobody waits for this release. Without an answer, it goes on in the background.
+        let _transfer = self.transfer.lock().await;
+        let _unconfirmed = self.lease().release_with_exit_code(exit_code).await;
     }
 
     /// Waits for an event of the library's lease, or until the lease is stopped. A transfer ends that lease for a moment, so the wait
@@ -160,7 +198,9 @@ impl Shared {
 /// Stops the leases whose only user closes their agent or client. The returned function begins their releases, as those of failed
 /// work. Call it on the runtime, before the library's stop. A forked child leaves the leases of its parent alone.
 pub(crate) fn release_at_close(leases: &[Bound<'_, Lease>]) -> impl FnOnce() + Send + use<> {
-    let own: Vec<_> = leases.iter().filter_map(|lease| lease.get().shared.get().ok().cloned()).collect();
+    let own = leases.iter().filter_map(|lease| lease.get().shared.get().ok());
+    // A thread of a block is a user, even if it has never touched the lease.
+    let own: Vec<_> = own.filter(|shared| !shared.has_threads()).cloned().collect();
     for shared in &own {
         shared.stop();
     }
@@ -208,11 +248,18 @@ impl Lease {
                 transfer: tokio::sync::Mutex::default(),
                 is_given_up: AtomicBool::new(false),
                 stopped: SetOnce::new(),
+                threads: watch::Sender::new(0),
+                is_kept_for_threads: AtomicBool::new(false),
                 shard,
                 waiter_tests,
                 connection,
             })),
         }
+    }
+
+    /// Whether threads of its block keep the name.
+    pub(crate) fn has_threads(&self) -> bool {
+        self.shared.get().is_ok_and(|shared| shared.has_threads())
     }
 
     fn shared(&self, py: Python<'_>) -> PyResult<&Arc<Shared>> {
@@ -263,12 +310,46 @@ impl Lease {
     /// Ends a lease whose block will never end. That block closes no database either, so a watchdog stays armed, and a lease that
     /// is lost without a revocation is left to expire.
     pub(crate) fn abandon(&self, py: Python<'_>) -> PyResult<()> {
-        if !self.has_watchdog {
+        if !self.has_watchdog && !self.has_threads() {
             self.shared(py)?.lease().expire_if_lost();
             return self.release(py, FAILED).map(drop);
         }
         self.shared(py)?.lease().leave_to_expire();
         Ok(())
+    }
+
+    fn add_thread(&self) {
+        if let Ok(shared) = self.shared.get() {
+            shared.threads.send_modify(|count| *count += 1);
+        }
+    }
+
+    fn remove_thread(&self) {
+        if let Ok(shared) = self.shared.get() {
+            shared.threads.send_modify(|count| *count = count.saturating_sub(1));
+        }
+    }
+
+    /// As `release`. But while threads of the block run, it only stops the lease, and returns at once. The name and the watchdog
+    /// stay until those threads have ended. After `patience` seconds, the renewals end.
+    fn end_block(&self, py: Python<'_>, exit_code: i32, patience: f64) -> PyResult<Call> {
+        let shared = self.shared(py)?.clone();
+        let patience = duration(patience)?;
+        if !shared.has_threads() || shared.is_given_up.swap(true, Ordering::AcqRel) {
+            return self.release(py, exit_code);
+        }
+
+        let outcome = shared.check();
+        let exit_code = if outcome.is_err() && exit_code == 0 { FAILED } else { exit_code };
+        let reason = shared.lease().check().map_or_else(|lost| lost.reason, |()| LossReason::Released);
+        let _was_stopped = shared.stopped.set(reason);
+        shared.is_kept_for_threads.store(true, Ordering::Release);
+
+        Call::start_to_finish(py, async move {
+            shared.release_after_threads(exit_code, patience).await;
+            Ok::<_, Failure>(())
+        })?;
+        Call::begin_here(py, async move { outcome })
     }
 
     #[getter]
@@ -394,6 +475,11 @@ impl Lease {
         let shared = self.shared(py)?.clone();
         shared.is_given_up.store(true, Ordering::Release);
         Call::begin_here(py, async move {
+            // The end of its block was the release, and releasing again does nothing.
+            if shared.is_kept_for_threads.load(Ordering::Acquire) {
+                return Ok(());
+            }
+
             let _transfer = shared.transfer.lock().await;
             let exit_code = if shared.stopped.initialized() && exit_code == 0 { FAILED } else { exit_code };
             let released = shared.lease().release_with_exit_code(exit_code).await;

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, aclosing, suppress
 
 import anyio
@@ -255,7 +256,8 @@ def test_cancelled_wait_for_a_change_loses_none(client: Client, name: str) -> No
             # The loop doesn't run meanwhile, so the change arrives before the cancellation.
             with client.lock(name) as lease:
                 pass
-            assert [next(witness).kind, next(witness).kind] == ["granted", "ended"]
+            with ThreadPoolExecutor(1) as thread:
+                assert [thread.submit(next, witness).result().kind for _ in range(2)] == ["granted", "ended"]
             waiting.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await waiting

@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import re
 import subprocess
 import threading
 import time
+import weakref
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import leasehold
 import pytest
-from conftest import LONG, PATIENCE, QUIET, Agents, Program, connect, free_addresses, wait_until
+from conftest import LONG, PATIENCE, QUIET, Agents, Program, connect, free_addresses, revoke, wait_until
 from leasehold import Client
 from leasehold.testing import TestCluster
 
@@ -85,7 +87,7 @@ def test_lease_of_a_greenlet_is_left_to_expire(client: Client, name: str, run: R
     """
     code, errors = run(code, GEVENT).end()
     assert code == 0 and len(errors.splitlines()) == 1
-    assert f'"{name}/greenlet" is left to expire, because another thread or task has used it' in errors
+    assert f'"{name}/greenlet" is left to expire, because no release has come' in errors
     assert held(client, name) == {"greenlet"}
 
 
@@ -135,29 +137,23 @@ FAILING_CHECKS = (
         ("", WRITER.format(request="lease.extend()") + "client.close()"),
         (GEVENT, WRITER.format(request=FAILING_CHECKS)),
         ("", ASYNC_WRITER),
+        ("", WRITER.format(request="lease.token")),
     ],
-    ids=["exit", "close", "gevent", "asyncio"],
+    ids=["exit", "close", "gevent", "asyncio", "token"],
 )
-def test_request_whose_check_fails_during_the_close_costs_no_handover(
+def test_request_during_the_close_costs_no_handover(
     client: Client, name: str, run: Run, first: str, code: str
 ) -> None:
     def is_handed_over() -> bool:
         exit_code, errors = run(f"import contextlib\nname += '/{time.monotonic()}'\n{code}", first).end()
 
         # On a busy machine, the writer can miss its second.
-        assert exit_code == 0 and (not errors or "has not released it within" in errors), errors
+        assert exit_code == 0 and (not errors or "no release has come within" in errors), errors
         return not errors
 
     attempts = []
     wait_until(lambda: attempts.append(None) or is_handed_over())
     assert len(held(client, name)) == len(attempts) - 1
-
-
-@pytest.mark.parametrize("use", ["lease.owned() or lease.token", "with lease: pass"])
-def test_request_that_may_work_without_a_check_keeps_the_name(client: Client, name: str, run: Run, use: str) -> None:
-    code, errors = run("import contextlib\n" + WRITER.format(request=use)).end()
-    assert code == 0 and errors.count("is left to expire, because") == 1
-    assert client.holder(name) is not None
 
 
 def test_close_spares_the_blocks_of_other_threads_and_tasks(client: Client, other: Client, name: str) -> None:
@@ -190,7 +186,74 @@ def test_close_spares_the_blocks_of_other_threads_and_tasks(client: Client, othe
 
     with ThreadPoolExecutor() as pool:
         asyncio.run(main(pool))
-    assert held(other, name) == {"thread", "task"}
+    assert held(other, name) == {"thread", "task", "idle thread"}
+
+
+@pytest.mark.parametrize("use", [lambda lease: lease.check(), lambda lease: lease.token, lambda lease: not lease.lost])
+def test_close_releases_only_what_no_running_thread_or_task_has_used(
+    client: Client, other: Client, name: str, use: Callable[[leasehold.Lease], object]
+) -> None:
+    async def acquire(suffix: str) -> leasehold.Lease:
+        return await client.lock(f"{name}/{suffix}", ttl=LONG).aacquire()
+
+    async def work(lease: leasehold.Lease, seconds: float) -> None:
+        use(lease)
+        await asyncio.sleep(seconds)
+
+    async def main() -> None:
+        use(await acquire("own"))
+        await asyncio.create_task(work(await asyncio.create_task(acquire("ended task")), 0))
+        ended = threading.Thread(target=use, args=[await acquire("ended thread")])
+        ended.start()
+        ended.join()
+
+        task = asyncio.create_task(work(await acquire("task"), LONG))
+        await asyncio.to_thread(use, await acquire("thread"))
+        await client.aclose()
+        task.cancel()
+
+    asyncio.run(main())
+    assert held(other, name) == {"task", "thread"}
+
+
+@pytest.mark.parametrize("end", ["revoke", "close"])
+def test_lease_of_acquire_keeps_its_name_until_its_release(client: Client, other: Client, name: str, end: str) -> None:
+    lease = client.lock(name, ttl=LONG).acquire()
+    if end == "revoke":
+        revoke(other, lease)
+        # A release would be ahead of these calls.
+        client.lock(f"{name}/probe").acquire().release()
+    else:
+        with ThreadPoolExecutor() as pool:
+            pool.submit(client.close).result()
+    assert lease.lost and other.holder(name).token == lease.token
+
+    if end == "revoke":
+        with pytest.raises(leasehold.LeaseLost):
+            lease.release()
+        assert other.holder(name) is None
+
+
+def test_revoked_lease_that_nothing_refers_to_keeps_its_name(client: Client, other: Client, name: str) -> None:
+    """As with redis-py, a program can drop the result of `acquire`, and go on working."""
+    lease = weakref.ref(client.lock(name, ttl=LONG).acquire())
+    revoke(other, lease())
+    wait_until(lambda: gc.collect() is not None and lease() is None)
+
+    # A release would be ahead of these calls.
+    client.lock(f"{name}/probe").acquire().release()
+    assert other.holder(name) is not None
+
+
+def test_close_releases_more_leases_than_can_be_under_way(client: Client, other: Client, name: str) -> None:
+    async def main() -> None:
+        for first in range(0, 5000, 500):
+            locks = (client.lock(f"{name}/{number}", ttl=LONG) for number in range(first, first + 500))
+            await asyncio.gather(*(lock.aacquire() for lock in locks))
+
+    asyncio.run(main())
+    client.close()
+    assert held(other, name) == set()
 
 
 def test_lease_is_released_if_its_work_ends_in_time(agents: Agents, other: Client, name: str) -> None:

@@ -31,11 +31,10 @@ def test_lost_lease_is_an_exception_and_an_event(client: Client, other: Client, 
 
 
 def revoke_at_agent(agent: leasehold.Agent, lease: Lease) -> None:
-    """Returns when the agent would have released the lease: it has released another one, which was revoked later."""
-    without_block = agent.lock("without a block", ttl=LONG).acquire()
+    """Returns when a release of the agent would have been applied: its later requests have been."""
     agent.revoke(lease.name, "maintenance")
-    agent.revoke(without_block.name, "maintenance")
-    agent.lock(without_block.name, blocking_timeout=PATIENCE).acquire().release()
+    assert lease.lost.wait(PATIENCE)
+    agent.lock("another name").acquire().release()
     assert lease.lost.reason.reason == "revoked"
 
 

@@ -20,7 +20,7 @@ from conftest import (
     wait_until,
     with_short_timeout,
 )
-from leasehold import Client, SetInfo
+from leasehold import Client, SetInfo, _owners
 
 
 def wait_for_queue(client: Client, name: str, count: int) -> None:
@@ -165,6 +165,31 @@ def test_caller_learns_that_it_waits_for_its_own_set(client: Client, name: str) 
         enter("it", client.lock(f"{name}/src/x.py", blocking=False))
         enter('(it|".*/src")', client.lock_any([f"{name}/a/1", f"{name}/src"], blocking=False))
         assert f'already holds "{name}/a/1" itself' in str(with_short_timeout(wait))
+
+
+def test_request_looks_only_at_own_leases_that_overlap_it() -> None:
+    class Name(str):
+        def startswith(self, *_: object) -> bool:
+            pytest.fail("a request has searched the names")
+
+    class Holding:
+        mode, has_block, looks = _owners.Mode(False, None), False, 0
+
+        def __init__(self, token: int | None) -> None:
+            self.token = token
+
+        def valid_token(self) -> int | None:
+            self.looks += 1
+            return self.token
+
+    holdings, held, ended = _owners._Holdings(), Holding(7), Holding(None)
+    holdings.add((Name("rows/a/1"), False), None, held)
+    holdings.add((Name("rows/b/1"), False), None, ended)
+    assert not list(holdings.overlapping(("row", True))) and held.looks == ended.looks == 0
+
+    for _ in range(3):
+        assert [below for below, _ in holdings.overlapping(("rows", True))] == ["rows/a/1"]
+    assert ended.looks == 1 and set(holdings._below) == {"rows", "rows/a"}
 
 
 def test_token_is_current_until_its_lease_is_revoked(client: Client, other: Client, name: str) -> None:

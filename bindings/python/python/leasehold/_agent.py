@@ -25,6 +25,7 @@ from ._errors import Rejected
 from ._events import result, wait
 from ._file_calls import in_thread
 from ._greenlets import refuse_eventlet
+from ._guesses import question, refuse_await, refuse_blocking_loop
 from ._lease_users import begin_close
 from ._peers import Peers, native_lists
 from ._processes import close_after_fork, close_at_exit, close_listener_after_fork
@@ -220,6 +221,7 @@ class Agent(Cluster):
         Cluster.__init__(agent, handle)
         return agent
 
+    @question
     def waiting_for(self) -> str | None:
         """For whom the agent waits, and why. `None` once it has started; then see `has_quorum`."""
         return self._handle.waiting_for()
@@ -264,11 +266,13 @@ class Agent(Cluster):
         """`init` for asyncio."""
         return await result(self._handle.init())
 
+    @question
     def ready(self, timeout: Duration | None = None) -> None:
         """Waits until the agent can acquire leases. Raises `TimeoutError` after `timeout` seconds.
 
         Raises `Rejected` if the agent has `stopped`.
         """
+        refuse_await("ready")
         try:
             wait(self._handle.ready(), timeout_seconds(timeout))
         except TimeoutError as error:
@@ -280,6 +284,7 @@ class Agent(Cluster):
         """`ready` for asyncio."""
         await result(self._handle.ready())
 
+    @question
     def stopped(self, timeout: Duration | None = None) -> str | None:
         """Waits until the agent has stopped for good, and returns why: its storage failed, or it was closed.
 
@@ -288,6 +293,7 @@ class Agent(Cluster):
         """
         if (reason := self._handle.stop_reason()) is not None or (limit := timeout_seconds(timeout)) == 0:
             return reason
+        refuse_blocking_loop("`stopped()`", "`await agent.astopped()`, or `stopped(0)`")
         try:
             return wait(self._handle.stopped(), limit)
         except TimeoutError:
@@ -297,10 +303,12 @@ class Agent(Cluster):
         """`stopped` for asyncio."""
         return await result(self._handle.stopped())
 
+    @question
     def has_quorum(self) -> bool:
         """Whether a majority of the voters is connected, as far as this agent knows. For health checks."""
         return self._handle.has_quorum()
 
+    @question
     def allows_rollout(self) -> bool:
         """Whether a rollout may count this replica as started, and stop an old one. For the readiness probe of a pod.
 

@@ -180,7 +180,7 @@ class Blocks:
             self._warn_once(candidates[0].lease.name)
             return None
         for block in ended - {candidates[-1]}:
-            block.lease._native.release(1)
+            block.lease._release_block(has_failed=True)
             if block.guard is not None:
                 block.guard.end()
         return candidates[-1]

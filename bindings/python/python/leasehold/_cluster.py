@@ -23,6 +23,7 @@ from ._arguments import (
 from ._coroutines import begins_even_if_cancelled
 from ._events import result, wait
 from ._events import start as start_events
+from ._guesses import question
 from ._lease_users import begin_close
 from ._lock import Lock
 from ._names import Names, checked_name_type, examine_name
@@ -192,9 +193,9 @@ class Cluster:
 
         With a watchdog, a lease without a renewal is lost at about 70 % of its ttl, and SIGKILL follows at about 85 %.
         Only `release`, a successful `transfer` and the end of the block prevent that, so **release a lost lease, too.**
-        `close`, garbage collection and the exit don't, and leave the name held. Close the database and wait for your
-        threads first; a cancellation doesn't stop `asyncio.to_thread`. Child processes are not killed. An acquire
-        raises `Rejected` outside Linux, in process 1 of a container, and with a ttl below 2 seconds.
+        `close`, garbage collection and the exit don't, and leave the name held. Close the database and join your own
+        threads first. Child processes are not killed. An acquire raises `Rejected` outside Linux, in process 1 of a
+        container, and with a ttl below 2 seconds.
         """
         refuse_keywords("lock", unknown, has_ttl=True)
         if isinstance(name, (list, tuple, set)):
@@ -386,9 +387,8 @@ class Cluster:
     def revoke(self, name: str, reason: str) -> int:
         """Revokes every lease on the name, and returns how many there were. The holders' `check` tells the reason.
 
-        A lease in a `with` block, or with a watchdog, keeps the name until its holder gives it up, or until it expires.
-        Any other lease of Python is released at once, even if its work still runs.
-        A holder with a watchdog is killed, unless it gives the lease up in time.
+        Each lease keeps the name until its holder gives it up, or until it expires. A holder with a watchdog is killed,
+        unless it gives the lease up in time.
 
         If it revokes only some of them, it raises `UnknownEffect`, whose message names those and the others.
         """
@@ -421,22 +421,18 @@ class Cluster:
         await result(self._handle.remove_member(member.node if isinstance(member, Member) else member))
 
     def close(self) -> None:
-        """Releases all leases of this agent or client, and stops it. An agent with `discover` also hands its vote over.
+        """Ends all leases of this agent or client, and stops it. An agent with `discover` also hands its vote over.
 
         `with` does the same. So does the exit of the process, also while its agent joins, and after an exception or
         Ctrl-C. That takes at most 15 seconds. If a disk hangs, the log says so, and the data directory stays locked
         until the write or the process has ended.
 
-        A lease that is in use is lost at once, so `check` fails and `lost` is set. It is released only if that work
-        gives it up within a second. Otherwise it is left to expire, with a warning in the log, and the data directory
-        stays locked until the lease expires or the process exits. A lease is in use:
+        It releases each lease that no other running thread, greenlet or task has used. To use a lease is to acquire it,
+        enter its block, check it or read its token.
 
-        - while it is in a `with` block of another running thread, greenlet or task;
-        - after a daemon thread or a greenlet that still runs has acquired it, checked it or read its token;
-        - at the exit, also after any other thread that still runs has done so.
-
-        A thread whose first check fails during the close doesn't count. But if a new thread reads the token or enters
-        a block then, the lease is left to expire. So let each request call `check` before it reads the token.
+        Any other lease is lost at once, so `check` fails and `lost` is set. It is released only if the program gives it
+        up within a second. Otherwise it is left to expire, with a warning in the log, and the data directory stays
+        locked until the lease expires or the process exits.
 
         A lease with a watchdog is lost, but never released: give it up, or this process is killed.
 
@@ -574,6 +570,7 @@ class Election:
         )
         return lock._as_campaign()
 
+    @question
     def leader(self) -> Leader | None:
         """The leader, or `None`. The cluster confirms that the answer is up to date."""
         return _leader(self._cluster.holder(self._name))

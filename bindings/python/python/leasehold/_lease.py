@@ -8,10 +8,11 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
-from . import _events, _held_leases, _native
+from . import _block_threads, _events, _held_leases, _native
 from ._arguments import Duration, timeout_seconds
 from ._coroutines import begins_even_if_cancelled
 from ._errors import Error, LeaseLost, Unavailable
+from ._guesses import question, refuse_blocking_loop
 from ._lease_users import LeaseUsers
 from ._log_limit import LogLimit
 from ._names import examine_name
@@ -37,6 +38,7 @@ class Lease:
         self._handle = handle
         self._is_exclusive = True
         self._guards: list[TaskGuard] = []
+        self._threads: list[_block_threads.BlockThreads] = []
         self._users = LeaseUsers(handle, native)
         # By a call or by the end of a block. A failed transfer also gives the lease up, but is no release.
         self._was_released = False
@@ -78,6 +80,7 @@ class Lease:
         self._users.add_checking_thread()
         self._native.check()
 
+    @question
     def owned(self) -> bool:
         """Whether the lease is valid now."""
         try:
@@ -234,13 +237,25 @@ class Lease:
         except LeaseLost:
             _held_leases.forget(self)
             raise
+        self._follow_threads()
+
+    def _follow_threads(self) -> None:
+        if (threads := _block_threads.BlockThreads.follow(self._native)) is not None:
+            self._threads.append(threads)
+
+    def _release_block(self, *, has_failed: bool) -> _native.Call[None]:
+        """Begins the release, or leaves it to the end of the block's threads."""
+        if not has_failed:
+            for threads in self._threads:
+                threads.forget_background_calls()
+        return self._native.end_block(int(has_failed), _block_threads.PATIENCE_SECONDS)
 
     def _end_block(self, kind: type[BaseException] | None, release: _native.Call[None] | None) -> None:
         """`kind` is the type of the block's exception, and `release` the release if it has begun."""
         self._was_released = True
         _held_leases.forget(self)
         try:
-            _events.wait(release or self._native.release(0 if kind is None else 1))
+            _events.wait(release or self._release_block(has_failed=kind is not None))
         except LeaseLost:
             if kind is None:
                 raise
@@ -255,7 +270,7 @@ class Lease:
         _held_leases.forget(self)
         was_cancelled_by_guard = guard is not None and guard.end() and kind is asyncio.CancelledError
         try:
-            release = release or self._native.release(0 if kind is None else 1)
+            release = release or self._release_block(has_failed=kind is not None)
             # A coroutine that is closed from outside, as by the garbage collector, can't wait any more.
             if kind is not GeneratorExit or (guard is not None and guard.is_in_its_task()):
                 await _events.result(release)
@@ -274,13 +289,27 @@ def _log_unconfirmed(error: Error) -> None:
     _unconfirmed_releases.warn("%s", " ".join(line.strip() for line in str(error).splitlines()))
 
 
+def _refuse_waiting_in_loop(event: str, timeout: Duration | None, has_come: bool) -> None:
+    limit = timeout_seconds(timeout)
+    if not has_come and (limit is None or limit > 0):
+        instead = f"`await lease.{event}`, or `await asyncio.wait_for(lease.{event}, seconds)`"
+        refuse_blocking_loop(f"`{event}.wait()`", instead)
+
+
 class Lost:
-    """An event that is set when a lease has ended: it was lost or released. `await` waits for it in asyncio."""
+    """An event that is set when a lease has ended: it was lost or released. `await` waits for it in asyncio.
+
+    It is true when it is set, so `while not lease.lost:` works.
+    """
 
     def __init__(self, native: _native.Lease, users: LeaseUsers) -> None:
         self._native = native
         self._users = users
 
+    def __bool__(self) -> bool:
+        return self.is_set()
+
+    @question
     def is_set(self) -> bool:
         """Whether the lease has ended."""
         return self.reason is not None
@@ -296,7 +325,12 @@ class Lost:
         return None
 
     def wait(self, timeout: Duration | None = None) -> bool:
-        """Waits until the lease has ended, at most `timeout` seconds. Returns whether it has ended."""
+        """Waits until the lease has ended, at most `timeout` seconds. Returns whether it has ended.
+
+        Raises `RuntimeError` if it would block a running event loop.
+        """
+        _refuse_waiting_in_loop("lost", timeout, self._native.has_ended())
+
         # Without a timeout, the thread does nothing more under the lease.
         if timeout is not None:
             self._users.add_checking_thread()
@@ -315,19 +349,30 @@ class Lost:
 
 
 class Recalled:
-    """An event that is set when a lease should be given back. `await` waits for it in asyncio."""
+    """An event that is set when a lease should be given back. `await` waits for it in asyncio.
+
+    It is true when it is set, so `while not lease.recalled:` works.
+    """
 
     def __init__(self, native: _native.Lease, users: LeaseUsers) -> None:
         self._native = native
         self._users = users
 
+    def __bool__(self) -> bool:
+        return self.is_set()
+
+    @question
     def is_set(self) -> bool:
         """Whether the lease is recalled, or has ended."""
         self._users.add_checking_thread()
         return self._native.is_recalled()
 
     def wait(self, timeout: Duration | None = None) -> bool:
-        """Waits for the recall, at most `timeout` seconds. Returns whether it has come."""
+        """Waits for the recall, at most `timeout` seconds. Returns whether it has come.
+
+        Raises `RuntimeError` if it would block a running event loop.
+        """
+        _refuse_waiting_in_loop("recalled", timeout, self._native.is_recalled())
         self._users.add_checking_thread()
         with suppress(LeaseLost, TimeoutError):
             _events.wait(self._native.recalled(), timeout_seconds(timeout))

@@ -18,6 +18,7 @@ from ._blocks import Block, Blocks, Exit, ExitMethod, find_entry
 from ._callers import Caller
 from ._decorator import under_lock
 from ._errors import LeaseLost, NotAcquired
+from ._guesses import question, refuse_await
 from ._lease import Lease
 from ._names import Names
 from ._owners import Mode, Owner
@@ -66,6 +67,10 @@ class Lock:
     A lease ends with its block, also after an exception, a cancellation or Ctrl-C. A block can end in another thread or
     task, as a dependency of FastAPI does. If the lease is revoked, `check` fails at once, and the next holder waits
     until the block has ended or the lease has expired.
+
+    A cancellation or a timeout doesn't stop a call of `asyncio.to_thread`. So if a block ends before such a call that
+    it has awaited, `check` fails from then on, but the name and the watchdog stay until the thread ends. After a
+    minute, the lease is left to expire. To see these calls, the package wraps the event loop's `run_in_executor`.
 
     A generator holds its lease until it is finished or closed. FastAPI's `StreamingResponse` leaves a synchronous
     generator open when the client hangs up, until the garbage collector finds it. Stream from an `async def` generator
@@ -130,6 +135,7 @@ class Lock:
         """
         self._note_use()
         refuse_keywords("acquire", unknown)
+        refuse_await("acquire")
         attempt = _Attempt(self)
         try:
             attempt.granted = _events.wait(attempt.start(blocking, blocking_timeout, blocks_thread=True))
@@ -168,6 +174,7 @@ class Lock:
         self._note_use()
         return sum(call.cancel() for call in self._waiting.copy())
 
+    @question
     def locked(self) -> bool:
         """Whether any process holds the name, or a part of the set; for `lock_any`, whether all names are held.
 
@@ -305,7 +312,7 @@ class _Attempt:
         self._lock._waiting.discard(self._call)
         self._lease = Lease(self._lock._handle, self.granted)
         self._lease._is_exclusive = not self._lock._mode.shared and self._lock._mode.permits is None
-        self._lease._users.add_acquirer(self._owner, has_block=has_block)
+        self._lease._users.add_acquirer(self._owner)
         self._owner.record(self._lease, self._lock._mode, has_block=has_block)
         if callable(test := self._lock._options["yield_to"]):
             start_testing_waiters(self.granted, test)
@@ -322,6 +329,7 @@ class _Attempt:
     def enter(self, entry: Exit | Caller, is_guarded: bool) -> Lease:
         """Keeps the lease until its block ends."""
         lease = self._accept(has_block=True)
+        lease._follow_threads()
         guard = TaskGuard(lease._native) if is_guarded else None
         self._block = Block(lease, guard, self._owner, entry if isinstance(entry, Caller) else None)
         self._lock._blocks.add(self._block, entry)

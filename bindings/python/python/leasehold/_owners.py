@@ -48,10 +48,9 @@ class Owner(NamedTuple):
 
     @staticmethod
     def current() -> Owner:
-        try:
-            task = asyncio.current_task()
-        except RuntimeError:  # No event loop runs in this thread.
-            task = None
+        # Each `check` comes here, and `current_task` would raise an error outside an event loop.
+        loop = asyncio._get_running_loop()
+        task = None if loop is None else asyncio.current_task(loop)
         return Owner(weakref.ref(current_thread()), None if task is None else weakref.ref(task))
 
     def is_same(self, other: Owner) -> bool:

@@ -10,6 +10,7 @@ from . import _native, _orphaned_leases
 from ._coroutines import begins_even_if_cancelled
 from ._errors import Rejected
 from ._events import result, wait
+from ._guesses import refuse_await
 from ._lease import Lease
 from ._owners import Owner
 from ._reports import Worker
@@ -146,6 +147,7 @@ class ShardWorker(_Stream[Shard]):
         Recalls all shards, and waits until each is released or its grace period has ended. So call it from another
         thread than the ones that release them. If the call is interrupted, the worker leaves in the background.
         """
+        refuse_await("close")
         super().close()
         wait(self._worker.leave())
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 from . import _native
 from ._errors import Cancelled
 from ._events import result, wait
+from ._guesses import refuse_blocking_loop
 from ._reports import Change, Leader
 
 if TYPE_CHECKING:
@@ -40,6 +41,8 @@ class _Stream(ABC, Generic[_T]):
 
     def __next__(self) -> _T:
         while (element := self._take()) is None:
+            if not self._is_closed:
+                refuse_blocking_loop("`for` or `next`", "`async for`, or `await anext(...)`")
             call = self._fill()
             try:
                 if not wait(call):

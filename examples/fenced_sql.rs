@@ -24,6 +24,9 @@ type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
 const CREATE_TABLE: &str =
     "CREATE TABLE IF NOT EXISTS fence (name TEXT PRIMARY KEY, token BIGINT NOT NULL, writes BIGINT NOT NULL)";
+const AWAIT_CREATION: &str = "SELECT pg_advisory_xact_lock(hashtextextended('CREATE TABLE fence', 0))";
+const HAS_TABLE_IN_ANY_SCHEMA: &str =
+    "SELECT 1 FROM pg_class WHERE relname = 'fence' AND relkind IN ('r', 'p') AND relpersistence <> 't'";
 const ADD_ROW: &str =
     "INSERT INTO fence (name, token, writes) VALUES ($1, 0, 0) ON CONFLICT (name) DO NOTHING";
 const OPEN: &str = "UPDATE fence SET token = $2, writes = writes + 1 WHERE name = $1 AND token <= $2";
@@ -47,7 +50,7 @@ impl SqlFence {
 
         // Even with `IF NOT EXISTS`, the statement needs the right to create tables.
         if !has_table(database, "fence").await? {
-            database.batch_execute(CREATE_TABLE).await?;
+            create_fence_table(database).await?;
         }
 
         loop {
@@ -88,6 +91,24 @@ impl SqlFence {
     fn stale(&self) -> Box<dyn Error> {
         format!("token {} is stale: the fence has a later holder, or was reset", self.token).into()
     }
+}
+
+/// Two search paths can reach the same data. With a table `fence` each, neither writer would refuse the other.
+async fn create_fence_table(database: &mut Client) -> Result<()> {
+    let transaction =
+        database.build_transaction().isolation_level(IsolationLevel::ReadCommitted).start().await?;
+    transaction.batch_execute(AWAIT_CREATION).await?;
+    if transaction.query(HAS_TABLE_IN_ANY_SCHEMA, &[]).await?.is_empty() {
+        transaction.batch_execute(CREATE_TABLE).await?;
+    }
+    transaction.commit().await?;
+
+    if has_table(database, "fence").await? {
+        return Ok(());
+    }
+    let remedy =
+        format!("add that schema to `search_path`, or for a tenant with separate data, run `{CREATE_TABLE}`");
+    Err(format!("the table `fence` is in a schema that this connection doesn't find; {remedy}").into())
 }
 
 async fn has_table(database: &Client, table: &str) -> Result<bool> {

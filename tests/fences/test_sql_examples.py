@@ -5,12 +5,13 @@ import runpy
 import sqlite3
 import subprocess
 from contextlib import closing
+from functools import partial
 
 import manual
 import psycopg
 import pytest
 from databases import IS_FULL, PostgreSQL
-from leasehold import SqlFence, StaleToken
+from leasehold import SqlFence, StaleToken, _sql_statements
 from object_users import EXAMPLES, ROOT
 from orders import NEW_TOKEN, OLD_TOKEN, PATIENCE_SECONDS
 from sql_stores import ADMIT, UPDATE_FENCE
@@ -41,7 +42,8 @@ def test_partitioned_table_counts_a_payment_once(tmp_path):
 def test_rust_example_has_the_statements_of_the_manual():
     source = (ROOT / "examples/fenced_sql.rs").read_text().replace("$1", ":name").replace("$2", ":token")
     limits = [statement for statement in manual.statements("-- PostgreSQL") if statement != "COMMIT"]
-    for statement in [*PostgreSQL.SET_UP, UPDATE_FENCE, ADMIT, manual.block("SELECT pg_terminate"), *limits]:
+    set_up = [*PostgreSQL.SET_UP, _sql_statements.AWAIT_CREATION, _sql_statements.HAS_TABLE_IN_ANY_SCHEMA]
+    for statement in [*set_up, UPDATE_FENCE, ADMIT, manual.block("SELECT pg_terminate"), *limits]:
         assert " ".join(statement.split()) in " ".join(source.split())
 
 
@@ -74,6 +76,26 @@ if IS_FULL:
                 SqlFence.open(other, "account", 2**63 - 1)
                 assert "is stale" in program.communicate("7\n", PATIENCE_SECONDS)[0]
             assert other.execute("SELECT balance FROM account").fetchall() == [(1,)]
+
+    def test_rust_example_creates_no_second_table(tmp_path):
+        database = PostgreSQL()
+        with closing(database.connect()) as service:
+            url = f"postgresql://test@127.0.0.1:{service.info.port}/{database.name}"
+            run = partial(
+                subprocess.run,
+                [EXAMPLES / "fenced_sql", url],
+                env={**os.environ, "LEASEHOLD_LOCAL_DIR": str(tmp_path / "cluster")},
+                input="",
+                capture_output=True,
+                text=True,
+                timeout=PATIENCE_SECONDS,
+            )
+            assert run().returncode == 0
+
+            service.execute("CREATE SCHEMA shop; ALTER TABLE fence SET SCHEMA shop")
+            refused = run()
+            assert refused.returncode == 1 and "search_path" in refused.stderr
+            assert service.execute("SELECT FROM pg_tables WHERE tablename = 'fence'").rowcount == 1
 
     def test_rust_example_needs_no_right_to_create_tables(tmp_path):
         database = PostgreSQL()

@@ -1,6 +1,6 @@
 """`SqlFence.admit` in a transaction that ends before its framework commits."""
 
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 import pytest
 from databases import IS_FULL, MariaDB, PostgreSQL, SQLite
@@ -143,6 +143,18 @@ if IS_FULL:
         with bank.admitted(SqlFence.open(user.connection, NAME, OLD_TOKEN), user):
             user.execute("SET LOCAL search_path = ''")
             user.execute("UPDATE public.account SET balance = 1")
+        assert bank.balance() == 1
+
+    @on([way for way in FRAMEWORKS if way[1] is not DjangoWithoutAutocommit])
+    @pytest.mark.parametrize("has_successor", [False, True])
+    def test_commit_reports_an_admission_that_the_last_statement_has_ended(bank, has_successor):
+        user = bank.user()
+        fence = SqlFence.open(user.connection, NAME, OLD_TOKEN)
+        with pytest.raises(UnknownEffect) if has_successor else nullcontext(), bank.admitted(fence, user):
+            user.execute(WRITE)
+            user.execute("DROP TABLE IF EXISTS scratch" if isinstance(bank.database, MariaDB) else "COMMIT")
+            if has_successor:
+                SqlFence.open(bank.other, NAME, NEW_TOKEN)
         assert bank.balance() == 1
 
     @on_django

@@ -28,7 +28,7 @@ _folders: set[str] = set()
 
 
 def close_at_exit() -> None:
-    """Closes all agents and clients when the process ends, which releases their leases and hands their votes over."""
+    """Closes all agents and clients when the process ends, which ends their leases and hands their votes over."""
     global _closes_at_exit
     _forks.notice()
     if not _closes_at_exit:

@@ -5,7 +5,8 @@ unlocks the fence's row. The next `INSERT` begins a new transaction, and a succe
 
 So each admission has a function that *confirms* it: it locks the rows again if they may have been unlocked, and raises
 an error if that fails, or if the session is another one. SQLAlchemy has an event before the commit, where that is
-enough. Django has none, so there it runs before each statement that may follow the end of the transaction.
+enough. Django has none, so there it runs before each statement that may follow the end of the transaction, and
+after a commit that may follow it.
 """
 
 from __future__ import annotations
@@ -77,6 +78,7 @@ class DjangoHooks:
         self._is_intact: Callable[[], bool] = lambda: False
         self._atomic_blocks: list[object] = []
         """Django's own list of open blocks. `connect` replaces it, and leaves this one as it was."""
+        self._is_committed_by_atomic = False
         self._may_have_ended = False
         self._is_confirming = False
 
@@ -91,6 +93,7 @@ class DjangoHooks:
         if not hooks._admissions:
             hooks._is_intact = is_intact
             hooks._atomic_blocks = connection.atomic_blocks
+            hooks._is_committed_by_atomic = connection.in_atomic_block and connection.commit_on_exit
             hooks._may_have_ended = False
         hooks._admissions.setdefault(fence, confirm)
 
@@ -135,15 +138,27 @@ class DjangoHooks:
     def _forget(self) -> None:
         self._admissions = {}
 
+    def _after_commit(self) -> None:
+        admissions = self._admissions
+        self._forget()
+
+        # Calls such as `callproc` pass no wrapper, so they may have written since the last statement.
+        if admissions and self._may_have_ended and self._is_committed_by_atomic:
+            with self._atomic():
+                for confirm in admissions.values():
+                    confirm()
+
+    def _atomic(self) -> Any:
+        return importlib.import_module("django.db.transaction").atomic(self._connection.alias, savepoint=False)
+
     def _add_callback(self) -> None:
         # Without autocommit, Django takes a callback only inside `atomic`. This one sends no statement.
-        atomic = importlib.import_module("django.db.transaction").atomic
-        with nullcontext() if self._connection.in_atomic_block else atomic(self._connection.alias, savepoint=False):
-            self._connection.on_commit(self._forget)
+        with nullcontext() if self._connection.in_atomic_block else self._atomic():
+            self._connection.on_commit(self._after_commit)
 
     def _has_callback(self) -> bool:
         """A rollback has no hook, but it drops the callbacks."""
-        return any(entry[1] == self._forget for entry in self._connection.run_on_commit)
+        return any(entry[1] == self._after_commit for entry in self._connection.run_on_commit)
 
     def _is_reconnecting(self) -> bool:
         return self._connection.closed_in_transaction or self._connection.atomic_blocks is not self._atomic_blocks

@@ -43,7 +43,7 @@ use self::{
     waiting::QueuePosition,
 };
 use super::{
-    Lease,
+    Lease, Waiters,
     acquire::LeaseContext,
     cancel_on_drop::{CancelOnDrop, OpenCancels},
     time_limit::TimeLimit,
@@ -115,6 +115,10 @@ impl Acquisition {
     }
 
     async fn acquire(self: Arc<Self>, on_wait: &mut Option<OnWait>) -> Result<Lease, AcquireError> {
+        if let Some(waiters) = self.holder.yield_to.as_ref().filter(|_| self.options.wait) {
+            Box::pin(self.let_sets_go_first(waiters)).await;
+        }
+
         let mut has_retried = false;
         let mut tick_tolerance = self.job.tick_tolerance();
         let result = loop {
@@ -134,6 +138,14 @@ impl Acquisition {
         };
         crate::metrics::record_acquire(result.as_ref().map(drop), || self.now().since(self.started_at));
         result
+    }
+
+    async fn let_sets_go_first(&self, waiters: &Waiters) {
+        let names: Vec<&Name> = match &self.options.set {
+            Some(set) => set.members().iter().map(|member| &member.name).collect(),
+            None => vec![&self.options.name],
+        };
+        self.context.renewer.yields.let_sets_go_first(&names, waiters, self.left_of(self.limit.wait)).await;
     }
 
     /// Fails after a stop, and waits for this process's releases if necessary.

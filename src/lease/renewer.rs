@@ -46,6 +46,7 @@ use super::{
     renewal_schedule::{DueRenewals, RenewalSchedule},
     requester::Requester,
     state::LeaseState,
+    yielding::Yields,
 };
 use crate::{
     expiry::holder::{LossReason, RENEWALS_PER_TTL},
@@ -71,6 +72,7 @@ pub(crate) struct Renewer {
     /// The lock of the data directory, or those of the local cluster.
     file_lock: Mutex<Weak<KeptLock>>,
     pub(super) pending_releases: PendingReleases,
+    pub(super) yields: Yields,
 }
 
 #[derive(Default)]
@@ -290,7 +292,7 @@ impl Renewer {
     pub(crate) fn new(clock: Arc<dyn Clock>, host: Host) -> Arc<Self> {
         #[cfg(feature = "metrics")]
         crate::metrics::register_counters();
-        let (state, wake, file_lock, pending_releases) = Default::default();
+        let (state, wake, file_lock, pending_releases, yields) = Default::default();
         Arc::new(Self {
             clock,
             host,
@@ -299,6 +301,7 @@ impl Renewer {
             is_recalling: watch::Sender::new(false),
             file_lock,
             pending_releases,
+            yields,
         })
     }
 

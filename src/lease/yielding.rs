@@ -1,10 +1,13 @@
 //! A holder that yields: a fitting waiter recalls the lease, and gets the name when the holder gives it up.
 //!
 //! The cluster knows nothing of this. One task for each such lease waits for the shortest holding time, and then watches the queue of
-//! the name. The task only sets a flag, so a yield can't break a rule: the lease stays valid until the program releases it.
+//! the name (`yielding/queue_watch.rs`). The task only sets a flag, so a yield can't break a rule: the lease stays valid until the program releases it.
 //!
 //! That release first tries a transfer to the chosen agent. If its waiter has gone, the transfer changes nothing, and the release
-//! gives the name to the first waiter.
+//! gives the name to the first waiter. No transfer reaches a set, so the holder lets a set go first (`yielding/set_turns.rs`).
+
+mod queue_watch;
+mod set_turns;
 
 use std::{
     fmt,
@@ -14,12 +17,15 @@ use std::{
 
 use tokio_util::sync::CancellationToken;
 
-use super::{ClusterHandle, Lease, Watch};
+use self::{
+    queue_watch::{QueueWatch, QueueWatches},
+    set_turns::SetTurns,
+};
+use super::{ClusterHandle, Lease};
 use crate::{
     error::ReadError,
-    rpc::{ChangeKind, Filter},
     runtime,
-    state_machine::{TransferTo, WAITER_METADATA_BYTES_MAX, WaiterInfo},
+    state_machine::{WAITER_METADATA_BYTES_MAX, WaiterInfo},
     types::{
         AgentName, Name,
         limits::{METADATA_BYTES_MAX, TTL_MAX},
@@ -32,10 +38,18 @@ const HOLDING_TIME_MIN: Duration = Duration::from_secs(1);
 const PAGE_LEN: usize = WAITER_METADATA_BYTES_MAX / METADATA_BYTES_MAX;
 /// The pause after a read of the queue has failed.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// How long a holder that has yielded to a set lets it go first, besides the shortest holding time of the other holders in its way.
+const SET_TURN: Duration = Duration::from_secs(10);
 
 type WaiterTest = dyn Fn(&WaiterInfo) -> bool + Send + Sync;
 
 /// The waiters to which a holder yields. For [`LeaseRequest::yield_to`](crate::leases::LeaseRequest::yield_to). Cheap to clone.
+///
+/// After a yield to a set or a subtree, the holder's next acquire of the name with this option lets that waiter go first. It waits for
+/// that at most 10 s plus the [shortest holding time](Self::after), because the waiter may need another lease of this process.
+///
+/// With more than 64 leases that yield, a client should have the permission to read the prefix that their names have in common.
+/// Otherwise each lease needs a request of its own, and with a thousand of them the recalls come seconds late.
 ///
 /// ```
 /// use std::time::Duration;
@@ -63,7 +77,8 @@ impl Waiters {
     /// first of them chooses the next holder: the first waiter of its agent or client gets the name, before all others.
     ///
     /// The test is called once for each waiter, also for those that have waited since before the grant. It runs on a thread for blocking
-    /// work, so it delays no renewal. A panic counts as `false`. Waiters for a set are not tested, because no transfer reaches them.
+    /// work, so it delays no renewal. A panic counts as `false`. A waiter for a set or a subtree is tested, too. It recalls the lease, but
+    /// keeps its place in the queue.
     ///
     /// Beyond the first 256 waiters, the holder needs the permission to read all names that begin with its name.
     ///
@@ -83,15 +98,14 @@ impl Waiters {
         self
     }
 
-    /// The next holder, if one of these waiters fits.
-    async fn choose(&self, waiters: Vec<WaiterInfo>) -> Option<TransferTo> {
-        let Some(test) = &self.test else { return waiters.first().map(|_| TransferTo::First) };
+    /// The first of these waiters that fits.
+    async fn choose(&self, waiters: Vec<WaiterInfo>) -> Option<WaiterInfo> {
+        let Some(test) = &self.test else { return waiters.into_iter().next() };
 
-        for waiter in waiters.into_iter().filter(|waiter| waiter.set.is_none()) {
-            let agent = waiter.agent.clone();
+        for waiter in waiters {
             let test = test.clone();
-            if runtime::spawn_blocking(move || test(&waiter)).await.unwrap_or(false) {
-                return Some(TransferTo::Agent(agent));
+            if let Ok((true, waiter)) = runtime::spawn_blocking(move || (test(&waiter), waiter)).await {
+                return Some(waiter);
             }
         }
         None
@@ -105,11 +119,31 @@ impl fmt::Debug for Waiters {
     }
 }
 
+/// What the leases of one agent or client share for yielding.
+#[derive(Default)]
+pub(super) struct Yields {
+    watches: QueueWatches,
+    turns: SetTurns,
+}
+
+impl Yields {
+    /// Holds a request for these names back, while a set waits to which one of them has yielded. `left` is the rest of its time limit.
+    pub(super) async fn let_sets_go_first(&self, names: &[&Name], waiters: &Waiters, left: Option<Duration>) {
+        let turns = async {
+            for name in names {
+                self.turns.wait(name).await;
+            }
+        };
+        let limit = (SET_TURN + waiters.holding_time_min).min(left.unwrap_or(Duration::MAX));
+        let _ = runtime::timeout(limit, turns).await;
+    }
+}
+
 /// What a lease shares with the task that watches its queue.
 pub(super) struct Yielding {
     pub(super) waiters: Waiters,
-    /// Set before the recall.
-    successor: OnceLock<TransferTo>,
+    /// The agent or client that must get the name before all other waiters, if there is one. Set before the recall.
+    successor: OnceLock<AgentName>,
     pub(super) recall: CancellationToken,
 }
 
@@ -141,10 +175,7 @@ impl Lease {
 
     /// The agent or client that must get the name before all other waiters.
     pub(super) fn preferred_successor(&self) -> Option<AgentName> {
-        match self.yielding()?.successor.get()? {
-            TransferTo::Agent(agent) => Some(agent.clone()),
-            TransferTo::First => None,
-        }
+        self.yielding()?.successor.get().cloned()
     }
 }
 
@@ -153,26 +184,18 @@ impl Yielding {
     async fn recall_for_waiter(&self, cluster: &ClusterHandle, name: &Name) {
         runtime::sleep(self.waiters.holding_time_min).await;
 
-        // The watch begins with the current leases. So the first read of the queue follows its start, and no waiter is missed.
-        let filter = Filter::Name(name.clone());
-        let mut watch = Watch::new(cluster.requester().clone(), filter, 0).with_current_leases();
+        let mut watch = QueueWatch::new(cluster, name);
         let mut last_tested = None;
-        while let Some(change) = watch.next().await {
-            let may_have_new_waiter = match change.kind {
-                ChangeKind::Queued { .. } => Some(change.index) > last_tested,
-                ChangeKind::CurrentLeases { .. } => true,
-                _ => false,
-            };
-            if !may_have_new_waiter {
-                continue;
-            }
+        while watch.changed(last_tested).await {
+            let Some(waiter) = self.find_successor(cluster, name, &mut last_tested).await else { continue };
+            tracing::debug!(%name, waiter = %waiter.agent, "a waiter recalls a lease that yields");
 
-            if let Some(successor) = self.find_successor(cluster, name, &mut last_tested).await {
-                tracing::debug!(%name, ?successor, "a waiter recalls a lease that yields");
-                self.successor.get_or_init(|| successor);
-                self.recall.cancel();
-                return;
+            if waiter.set.is_some() {
+                SetTurns::begin(cluster, name, waiter.queued_at);
+            } else if self.waiters.test.is_some() {
+                self.successor.get_or_init(|| waiter.agent);
             }
+            return self.recall.cancel();
         }
     }
 
@@ -182,7 +205,7 @@ impl Yielding {
         cluster: &ClusterHandle,
         name: &Name,
         last_tested: &mut Option<u64>,
-    ) -> Option<TransferTo> {
+    ) -> Option<WaiterInfo> {
         loop {
             let (waiters, may_have_more) = match read_queue(cluster, name, *last_tested).await {
                 Ok(page) => page,

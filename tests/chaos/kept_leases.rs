@@ -13,7 +13,7 @@ use futures_util::future::{FutureExt as _, LocalBoxFuture, join, join_all, selec
 use leasehold::{
     Access, Agent, AgentName, Client, ClusterHandle, Leadership, LocalLease, RaftLease, WriteLease,
     WriteLeaseProvider as _,
-    chaos::{InjectedBug, Sim},
+    chaos::{InjectedBug, LinkConditions, NemesisOp, Sim},
     leases::Waiters,
 };
 
@@ -180,6 +180,25 @@ fn stop_waits_a_moment_and_only_for_leases_that_the_program_keeps() {
         client.close().await;
         assert!(sim.now() - began < MOMENT);
         assert_eq!(next.leases("", None, 10).await.unwrap().0.len(), 1);
+        log.assert_warnings(&[]);
+    });
+}
+
+#[test]
+fn close_waits_for_many_releases_as_long_as_the_cluster_answers_them() {
+    with_machines(async |Machines { sim, client, next, .. }, log| {
+        let acquire =
+            async |number| client.lease(&format!("n{number}")).ttl(6 * TTL).acquire().await.unwrap();
+        let leases = join_all((0..1_500).map(acquire)).await;
+        let slow = || LinkConditions { bytes_per_second: Some(10_000), ..LinkConditions::default() };
+        (0..3)
+            .for_each(|to| sim.nemesis(NemesisOp::LinkConditionsBetween { from: 3, to, conditions: slow() }));
+
+        let began = sim.now();
+        drop(leases);
+        client.close().await;
+        assert!(sim.now() - began > 2 * S + MOMENT, "the link is too fast for this test");
+        assert_eq!(next.leases("", None, 10).await.unwrap().0.len(), 0);
         log.assert_warnings(&[]);
     });
 }

@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::join_all;
 use leasehold::{
     AcquireError, ClusterHandle, Error, Leadership, Lease, LeaseRequest, Mode, RaftLease, TransferError,
     TransferTo, WriteLeaseProvider as _,
@@ -240,4 +241,81 @@ fn request_that_cannot_yield_is_refused_with_a_remedy() {
         }
     };
     Sim::builder().agents(1).run(script).unwrap();
+}
+
+#[test]
+fn writers_of_one_process_let_a_backup_of_their_subtree_go_first() {
+    for waiters in [Waiters::any(), main_site()] {
+        let script = async |sim: Sim| {
+            let agent = sim.ready(0).await;
+            for (name, closing) in [("db/a", 50 * MS), ("db/b", 700 * MS), ("db/c", 3 * S)] {
+                let (agent, waiters, task_sim) = (agent.clone(), waiters.clone(), sim.clone());
+                drop(sim.spawn_on(0, async move {
+                    while let Ok(lease) = agent.lease(name).yield_to(waiters.clone()).acquire().await {
+                        lease.recalled().await;
+                        task_sim.sleep(closing).await;
+                    }
+                }));
+                sim.sleep(400 * MS).await;
+            }
+
+            let backup = sim.ready(1).await.lease_subtree("db").metadata("main").wait_at_most(4 * S);
+            backup.acquire().await.unwrap().release().await.unwrap();
+            sim.sleep(3 * MOMENT).await;
+            assert_eq!(agent.leases("db/", None, 10).await.unwrap().0.len(), 3, "the writers are back");
+        };
+        Sim::builder().run(script).unwrap();
+    }
+}
+
+#[test]
+fn holder_waits_only_for_a_while_for_a_set_that_its_own_lease_blocks() {
+    let script = async |sim: Sim| {
+        let agent = sim.ready(0).await;
+        let _blocks_the_backup = agent.acquire("db/b").await.unwrap();
+        let request = || agent.lease("db/a").yield_to(Waiters::any());
+        let mut lease = request().acquire().await.unwrap();
+        let _backup = queue(&sim, agent.lease_subtree("db").program("backup")).await;
+
+        for (next, wait) in [(request(), 11 * S), (request().wait_at_most(2 * S), 2 * S)] {
+            lease.recalled().await;
+            lease.release().await.unwrap();
+            let began = sim.now();
+            lease = next.acquire().await.unwrap();
+            assert!((wait..wait + MOMENT).contains(&(sim.now() - began)));
+        }
+    };
+    Sim::builder().agents(1).run(script).unwrap();
+}
+
+#[test]
+fn recall_is_quick_with_more_leases_than_a_client_has_requests() {
+    let script = async |sim: Sim| {
+        let agent = sim.ready(0).await;
+        let client = sim.client(1, "client").connect().await.unwrap();
+        let acquire = async |name: String| {
+            client.lease(&name).ttl(6 * TTL).yield_to(Waiters::any()).acquire().await.unwrap()
+        };
+        let tenants = join_all((0..1_200).map(|number| acquire(format!("tenant/{number}/db")))).await;
+        sim.sleep(2 * S).await;
+
+        // This name makes the common prefix shorter, while a waiter is there already.
+        let other = acquire("other".to_owned()).await;
+        let _waiter = queue(&sim, agent.lease("other")).await;
+        sim.sleep(S).await;
+        assert!(other.is_recalled());
+        sim.sleep(S).await;
+
+        for (count, number) in (0..1_200).step_by(109).enumerate() {
+            let request = match count % 3 {
+                0 => agent.lease(&format!("tenant/{number}/db")),
+                1 => agent.lease_subtree(&format!("tenant/{number}")),
+                _ => agent.lease_subtree(&format!("tenant/{number}/db")),
+            };
+            drop(queue(&sim, request).await);
+            assert!(tenants[number].is_recalled(), "{number}");
+            assert_eq!(tenants.iter().filter(|lease| lease.is_recalled()).count(), count + 1);
+        }
+    };
+    Sim::builder().agents(1).spares(1).run(script).unwrap();
 }

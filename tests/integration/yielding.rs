@@ -9,10 +9,13 @@ use crate::cluster::fixture::free_addresses;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 #[tokio::test]
-async fn holder_yields_with_a_permission_for_only_its_name() {
+async fn holder_yields_with_a_permission_for_only_its_names() {
     let secret = Secret::generate();
     let addresses = free_addresses(1);
-    let only_db = LeasePermissions { acquire: vec!["db".parse().unwrap()], ..LeasePermissions::default() };
+    let only_db = LeasePermissions {
+        acquire: ["db", "a/*", "b/*"].map(|names| names.parse().unwrap()).into(),
+        ..LeasePermissions::default()
+    };
     let permissions = Permissions::default().certificate(Role::Client, "writer".parse().unwrap(), only_db);
     let timing = Timing { ttl: PATIENCE * 2, memory_ttl_max: Duration::ZERO, ..Timing::default() };
     let dir = tempfile::tempdir().unwrap();
@@ -20,6 +23,14 @@ async fn holder_yields_with_a_permission_for_only_its_name() {
     let agent = agent.timing(timing).secret(secret.clone()).permissions(permissions).start().await.unwrap();
     let ticket = secret.ticket("writer", Role::Client, &addresses, PATIENCE * 60).unwrap();
     let client = Client::from_ticket(ticket).connect_within(PATIENCE).connect().await.unwrap();
+
+    // So many leases would share a watch, for whose prefix the client has no permission.
+    let mut others = Vec::new();
+    for name in (0..40).flat_map(|number| [format!("a/{number}"), format!("b/{number}")]) {
+        others.push(
+            client.lease(&name).yield_to(Waiters::any().after(Duration::ZERO)).acquire().await.unwrap(),
+        );
+    }
 
     let waiters = Waiters::matching(|waiter| waiter.agent.as_str() == "a");
     let lease = client.lease("db").yield_to(waiters).acquire().await.unwrap();
@@ -29,6 +40,6 @@ async fn holder_yields_with_a_permission_for_only_its_name() {
     };
     let ((), next) =
         tokio::time::timeout(PATIENCE, async { tokio::join!(write, agent.acquire("db")) }).await.unwrap();
-    next.unwrap().check().unwrap();
+    next.unwrap().release().await.unwrap();
     agent.shutdown().await;
 }

@@ -16,11 +16,9 @@ use crate::{
 
 pub(crate) const REVOKE_HELP: &str = "\
 The holder can no longer renew a revoked lease. As soon as it learns of the
-revocation, its checks fail, and the lease is released, even if work still runs.
-`leasehold run`, a Python block, and a lease with a grace period, a manual
-release or the watchdog keep the name until their work has ended. In any case,
-the lease expires at most one ttl after the last renewal. Exit code 1 if the
-lease has no holder.
+revocation, its checks fail. The name is free when the holder has ended its work
+and released the lease, or else when the lease expires, at most one ttl after
+the last renewal. Exit code 1 if the lease has no holder.
 
 A holder with a watchdog is killed, unless it gives the lease up in time.
 

@@ -14,6 +14,7 @@ INT64_MAX = 2**63 - 1
 DESCRIBED_IN_WORDS = {
     400: [
         r"`lease_id` must be random",
+        r"`unused_lease_id` must be",
         r"use either `name` or `prefix`",
         r"`token` must be a fencing token",
         r"^a (period|permit|lock delay) is not possible",

@@ -68,6 +68,10 @@ async fn openapi_document_has_exactly_the_fields_of_the_answers() {
     };
     let [one, other] = ["0123456789abcdef0123456789abcdef", "1123456789abcdef0123456789abcdef"];
     let subtree = r#"{"subtrees": ["src"], "agent": "a", "lease_id": "3123456789abcdef0123456789abcdef"}"#;
+    let job = |digit: u8| {
+        let id = format!("{digit}123456789abcdef0123456789abcdef");
+        format!(r#"{{"name": "x", "agent": "a", "lease_id": "{id}", "once_per_ms": 3600000}}"#)
+    };
     for (method, path, content, pointer, schema) in [
         ("GET", "/v1/status", String::new(), "", "Status"),
         ("GET", "/v1/members", String::new(), "/members/0", "Member"),
@@ -80,6 +84,8 @@ async fn openapi_document_has_exactly_the_fields_of_the_answers() {
         ("GET", "/v1/holder?name=orders", String::new(), "/queue/0", "Waiter"),
         ("GET", "/v1/waiters", String::new(), "/waiters/0", "Waiter"),
         ("POST", "/v1/acquire", subtree.to_owned(), "/set", "Set"),
+        ("POST", "/v1/acquire", job(4), "", "Held"),
+        ("POST", "/v1/acquire", job(5), "/last_run", "Run"),
     ] {
         let answer = request(&router, method, path, &content).await;
         let bytes = body::to_bytes(answer.into_body(), 100_000).await.unwrap();
@@ -91,6 +97,9 @@ async fn openapi_document_has_exactly_the_fields_of_the_answers() {
         let mut documented = documented_fields(schema);
         if schema == "PastEvent" {
             documented.retain(|field| !["how", "by", "reason", "exit_code", "delay_ms"].contains(&&**field));
+        }
+        if schema == "Problem" {
+            assert!(documented.remove("last_run"), "only the problem `already-ran` has it");
         }
         assert_eq!(fields, documented, "{path} {schema}");
     }

@@ -85,6 +85,31 @@ fn contention() -> impl Strategy<Value = Vec<Operation>> {
     prop::collection::vec(operation, 1..70).prop_map(|rest| [vec![Operation::Skip], rest].concat())
 }
 
+/// Two agents compete for one job, whose leases often expire, in the newest format.
+fn jobs() -> impl Strategy<Value = Vec<Operation>> {
+    let acquire =
+        (0..2usize, prop_oneof![1 => Just(0u8), 6 => Just(1), 1 => Just(2)]).prop_map(|(agent, run)| {
+            Operation::Acquire {
+                name: 0,
+                agent,
+                wait: true,
+                lag: 0,
+                sent: true,
+                mode: 0,
+                has_lock_delay: false,
+                run,
+            }
+        });
+    let expire = |(n, token)| Operation::Expire { own_term: true, targets: vec![(IdChoice::Live(n), token)] };
+    let operation = prop_oneof![
+        8 => acquire,
+        5 => (any::<usize>(), prop_oneof![3 => Just(0u8), 1 => Just(2)]).prop_map(expire),
+        3 => operation().prop_filter("keeps the budget", |it| !matches!(it, Operation::SetMemoryBudget { .. })),
+    ];
+    let upgrades = vec![Operation::Skip; usize::from(crate::codec::FORMAT_VERSION)];
+    prop::collection::vec(operation, 1..70).prop_map(move |rest| [upgrades.clone(), rest].concat())
+}
+
 fn limits() -> impl Strategy<Value = TableLimits> {
     (0..6usize, 2..12usize, 1..5usize, 1..4usize).prop_map(|(ended_ids, leases, waiters_per_name, runs)| {
         TableLimits { ended_ids, leases, waiters_per_name, runs }
@@ -109,6 +134,11 @@ proptest! {
     #[test]
     fn table_behaves_like_its_reference_model(run in run()) {
         compare(run).finish();
+    }
+
+    #[test]
+    fn table_with_expiring_runs_behaves_like_its_reference_model(operations in jobs()) {
+        compare((TableLimits { ended_ids: 8, ..TableLimits::default() }, Some(1), operations)).finish();
     }
 
     #[test]

@@ -314,8 +314,9 @@ impl Handle {
         address: String,
         token: Option<&str>,
         danger_plaintext: bool,
+        danger_open_reads: bool,
     ) -> PyResult<Call> {
-        crate::http::serve(py, self.open_connection(py)?, address, token, danger_plaintext)
+        crate::http::serve(py, self.open_connection(py)?, address, token, danger_plaintext, danger_open_reads)
     }
 
     /// Makes an agent form a cluster. Returns its id.

@@ -37,6 +37,7 @@ pub(crate) fn serve(
     address: String,
     token: Option<&str>,
     danger_plaintext: bool,
+    danger_open_reads: bool,
 ) -> PyResult<Call> {
     let process = Process::current(py)?;
     let agent = connection.agent().ok_or_else(|| rejected("this is no agent"))?;
@@ -46,6 +47,9 @@ pub(crate) fn serve(
     }
     if danger_plaintext {
         api = api.danger_plaintext();
+    }
+    if danger_open_reads {
+        api = api.danger_open_reads();
     }
 
     Call::start(py, async move {

@@ -75,6 +75,16 @@ def test_change_needs_the_bearer_token() -> None:
         assert ask(address, "/v1/acquire", acquire, Authorization=f"Bearer {TOKEN}")[0] == 200
 
 
+def test_read_needs_the_bearer_token_unless_reads_are_opened() -> None:
+    with start_agent("closed", secret=leasehold.Secret.generate()) as agent:
+        assert ask(agent.serve_http("127.0.0.1:0"), "/v1/leases")[0] == 401
+        assert ask(agent.serve_http("127.0.0.1:0", danger_open_reads=True), "/v1/leases")[0] == 200
+
+        address = agent.serve_http("127.0.0.1:0", token=TOKEN)
+        assert [ask(address, path)[0] for path in ("/v1/leases", "/metrics")] == [401, 200]
+        assert ask(address, "/v1/leases", Authorization=f"Bearer {TOKEN}")[0] == 200
+
+
 def test_unsafe_or_wrong_settings_are_refused() -> None:
     with start_agent("refusing") as agent:
         for address, settings, cause in [

@@ -226,17 +226,22 @@ class Agent(Cluster):
         """For whom the agent waits, and why. `None` once it has started; then see `has_quorum`."""
         return self._handle.waiting_for()
 
-    def serve_http(self, address: str, *, token: str | None = None, danger_plaintext: bool = False) -> str:
+    def serve_http(
+        self, address: str, *, token: str | None = None, danger_plaintext: bool = False, danger_open_reads: bool = False
+    ) -> str:
         """Serves what `leasehold agent --http` does: `/livez`, `/readyz`, `/metrics`, the dashboard, and leases.
 
         Opens the port at `address`, `host:port`, and returns that address at once. With port 0, the system chooses.
         The port answers in the background until the agent is closed, also while the agent waits for the others. The
         metrics are those of the whole process, so monitor one agent in each process.
 
-        On a loopback address there is no TLS, and every process of the machine can read. Other addresses use the
-        agent's secret or certificates. There, only the probes need no bearer token or certificate.
+        If the agent has a secret, certificates or a bearer token, requests need a bearer token or a certificate, also
+        to read. The probes are open, and so is `/metrics` on loopback. On a loopback address there is no TLS. Other
+        addresses use the agent's secret or certificates.
 
         - `token`: the bearer token, of at least 16 characters. It permits to read, acquire and release every lease.
+          It is also the password of the dashboard.
+        - `danger_open_reads`: lets every user of the machine, and every caller of a proxy there, read all leases.
         - `danger_plaintext`: allows other addresses without encryption. Only for fully trusted networks.
 
         Raises `Rejected` if the port can't be opened, or if other machines could reach it without protection.
@@ -244,7 +249,8 @@ class Agent(Cluster):
         try:
             if not isinstance(address, str):
                 raise TypeError(f"an address is a str, not {type(address).__name__}; write it as '127.0.0.1:7180'")
-            call = self._handle.serve_http(refuse_secret(address, "an address").strip(), token, danger_plaintext)
+            address = refuse_secret(address, "an address").strip()
+            call = self._handle.serve_http(address, token, danger_plaintext, danger_open_reads)
         finally:
             del token  # Tools for errors record the local variables of each frame.
 

@@ -70,9 +70,12 @@ class Fleet(LoopbackCluster):
 class Lifecycle:
     """All agents list each other. The releases alternate, and each agent keeps its release."""
 
-    def __init__(self, fleet: Fleet, forming: Path, other: Path) -> None:
+    def __init__(self, fleet: Fleet, old: Path, new: Path, forming: Path) -> None:
         self.fleet = fleet
+        other = new if forming == old else old
         self.programs = {index: other if index % 2 else forming for index in range(len(fleet.addresses))}
+        # In memory, the stop of the only old member would upgrade the format, and that member couldn't return.
+        self.programs[2] = old
         self.tokens: list[int] = []
 
     def check(self) -> None:

@@ -1,12 +1,17 @@
-"""Lets a released program write a data directory, which every later release must open.
+"""Lets a released program write its data, which every later release must open.
 
-    python3 .ci/record_data.py PROGRAM tests/released/VERSION
+    python3 .ci/record_data.py PROGRAM tests/released/VERSION [data] [cluster] [local]
 
-Writes `data.tar.gz`, and `data.json` with what the program reported just before it was killed. The directory has every
-kind of state twice: under `snapshot/` in a snapshot, and under `log/` in the log entries after it.
+Each recording is an archive, and a JSON file with what the program reported at the end. The default is all three:
+
+- `data`: the directory of an only agent that was killed. It has every kind of state twice: under `snapshot/` in a
+  snapshot, and under `log/` in the log entries after it.
+- `cluster`: the directories of three founders that were stopped. The last one lacks the lease `late`.
+- `local`: the directory of a local cluster whose server was killed while a command held a lease.
 """
 
 import json
+import signal
 import subprocess
 import sys
 import tempfile
@@ -14,10 +19,13 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
+from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "tests/common"))
 from http_agent import HttpAgent
+from processes import HOLD, PRINT_TOKEN, Process, clean_environment, wait_for
 
+FIRST_FORMAT_WITH_SETS = 4
 DAY_MS = 24 * 60 * 60 * 1000
 KINDS = ["held", "shared", "permits", "revoked", "delayed", "job", "failed-job", "größe 1"]
 KINDS += ["set-a", "set-b", "tree", "tree/file", "any-a", "any-b", "free", "late-job"]
@@ -54,7 +62,8 @@ class Recorder:
             lease_id = self.acquire(f"{prefix}/{name}", "anna", once_per_ms=366 * DAY_MS)
             self.post("release", lease_id=lease_id, exit_code=exit_code)
         self.acquire(f"{prefix}/größe 1", "jürgen")
-        self.create_sets_and_shards(prefix)
+        if self.cluster.query("status")[0]["format_version"] >= FIRST_FORMAT_WITH_SETS:
+            self.create_sets_and_shards(prefix)
         self.acquire(f"{prefix}/delayed", "anna", ttl_ms=3000, lock_delay_ms=DAY_MS)
         while not self.cluster.query("holder", f"{prefix}/delayed")[0]["lock_delay"]:
             time.sleep(0.2)
@@ -81,36 +90,91 @@ class Recorder:
         self.post("release", lease_id=lease_id)
 
 
+def pack(archive: Path, folder: Path, *entries: str) -> None:
+    subprocess.run(["tar", "--sparse", "-czf", archive, *entries], cwd=folder, check=True)
+
+
+def record_data(stack: ExitStack, folder: Path, program: Path, archive: Path) -> dict[str, Any]:
+    recorder = Recorder(HttpAgent(stack, folder, program, "released"))
+    cluster = recorder.cluster
+    cluster.query("memory-budget", "300")
+    recorder.create_every_kind("snapshot")
+
+    # Commands can share a log entry, so their number doesn't say when the snapshot comes.
+    written = 0
+    with ThreadPoolExecutor(4) as pool:
+        while not any((cluster.data_dir(0) / "snapshots").iterdir()):
+            list(pool.map(recorder.write_two_entries, range(written, written + 200)))
+            written += 200
+    recorder.create_every_kind("log")
+
+    names = [f"{prefix}/{kind}" for prefix in ["snapshot", "log"] for kind in KINDS]
+    reports = {
+        "status": cluster.query("status")[0],
+        "names": [cluster.query("holder", name)[0] for name in names],
+        "history": cluster.query("history", "snapshot/job"),
+        "lease_ids": recorder.lease_ids,
+    }
+    cluster.kill_agents()
+
+    cluster.data_dir(0).rename(folder / "data")
+    pack(archive, folder, "data")
+    return reports
+
+
+def record_cluster(stack: ExitStack, folder: Path, program: Path, archive: Path) -> dict[str, Any]:
+    recorder = Recorder(HttpAgent(stack, folder, program, size=3))
+    cluster = recorder.cluster
+    recorder.create_every_kind("log")
+    statuses = cluster.query("status")
+
+    cluster.agents[2].stop()
+    recorder.acquire("late", "anna")
+    names = [cluster.query("holder", name)[0] for name in [*(f"log/{kind}" for kind in KINDS), "late"]]
+    for index in [1, 0]:
+        cluster.agents[index].stop()
+
+    pack(archive, folder, *cluster.names)
+    return {"statuses": statuses, "names": names}
+
+
+def record_local(stack: ExitStack, folder: Path, program: Path, archive: Path) -> dict[str, Any]:
+    directory = folder / "local"
+    variables = {"LEASEHOLD_LOCAL": "true", "LEASEHOLD_LOCAL_DIR": str(directory)}
+
+    def output(*args: str) -> str:
+        return subprocess.check_output([program, *args], env=clean_environment() | variables, text=True)
+
+    server = Process(stack, folder / "server", program, "local-server", directory)
+    wait_for("the server", (directory / "endpoint").exists)
+    output("run", "job", "--once-per", "366d", "--", "true")
+    holder = Process(stack, folder / "holder", program, "run", "held", "--ttl", "24h", *HOLD, variables=variables)
+    holder.wait_for_output("\n")
+    reports = {
+        "last_token": output("run", "ended", *PRINT_TOKEN).strip(),
+        "status": json.loads(output("status", "--json")),
+        "names": [json.loads(output("holder", name, "--json")) for name in ["job", "held", "ended"]],
+    }
+
+    # The holder would replace a killed server. A stopped one has the same files. The reserve is only space.
+    server.process.send_signal(signal.SIGSTOP)
+    pack(archive, folder, "--exclude=reserve-*", "local")
+    server.process.send_signal(signal.SIGCONT)
+    holder.process.communicate()
+    return reports
+
+
+RECORDINGS = {"data": record_data, "cluster": record_cluster, "local": record_local}
+
+
 def main() -> None:
     program = Path(sys.argv[1]).resolve()
     target = Path(sys.argv[2]).resolve()
-    with ExitStack() as stack:
-        folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        recorder = Recorder(HttpAgent(stack, folder, program, "released"))
-        cluster = recorder.cluster
-        cluster.query("memory-budget", "300")
-        recorder.create_every_kind("snapshot")
-
-        # Commands can share a log entry, so their number doesn't say when the snapshot comes.
-        written = 0
-        with ThreadPoolExecutor(4) as pool:
-            while not any((cluster.data_dir(0) / "snapshots").iterdir()):
-                list(pool.map(recorder.write_two_entries, range(written, written + 200)))
-                written += 200
-        recorder.create_every_kind("log")
-
-        names = [f"{prefix}/{kind}" for prefix in ["snapshot", "log"] for kind in KINDS]
-        reports = {
-            "status": cluster.query("status")[0],
-            "names": [cluster.query("holder", name)[0] for name in names],
-            "history": cluster.query("history", "snapshot/job"),
-            "lease_ids": recorder.lease_ids,
-        }
-        cluster.kill_agents()
-
-        cluster.data_dir(0).rename(folder / "data")
-        (target / "data.json").write_text(json.dumps(reports, indent=1, ensure_ascii=False) + "\n")
-        subprocess.run(["tar", "--sparse", "-czf", target / "data.tar.gz", "data"], cwd=folder, check=True)
+    for name in sys.argv[3:] or RECORDINGS:
+        with ExitStack() as stack:
+            folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+            reports = RECORDINGS[name](stack, folder, program, target / f"{name}.tar.gz")
+        (target / f"{name}.json").write_text(json.dumps(reports, indent=1, ensure_ascii=False) + "\n")
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""A cluster of one agent on loopback, with leases over HTTP."""
+"""An agent on loopback, with leases over HTTP. By default, it is the only one of its cluster."""
 
 import secrets
 import uuid
@@ -15,7 +15,7 @@ TTL_MS = 600_000
 class HttpAgent:
     """It is ready at once. The end of the `ExitStack` kills it."""
 
-    def __init__(self, stack: ExitStack, folder: Path, program: Path, name: str = "agent-0") -> None:
+    def __init__(self, stack: ExitStack, folder: Path, program: Path, name: str = "agent-0", size: int = 1) -> None:
         (self.address,) = free_addresses(1)
         self.url = f"http://{self.address}"
         self.token = secrets.token_hex(16)
@@ -24,9 +24,12 @@ class HttpAgent:
         self.http = stack.enter_context(closing(HttpClient(None, port, self.token)))
 
         (folder / "token").write_text(self.token)
-        self.cluster = LoopbackCluster(stack, folder, program, 1)
-        self.cluster.names = [name]
-        self.cluster.start_founders("--http", self.address, "--http-token-file", str(folder / "token"))
+        self.cluster = LoopbackCluster(stack, folder, program, size)
+        self.cluster.names[0] = name
+        self.cluster.spawn_founder(0, "--http", self.address, "--http-token-file", str(folder / "token"))
+        for index in range(1, size):
+            self.cluster.spawn_founder(index)
+        self.cluster.wait_for_agents()
 
     def post(self, path: str, status: int, **body: object) -> None:
         found, answer = self.http.request(path, body)

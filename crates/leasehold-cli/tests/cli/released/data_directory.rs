@@ -1,6 +1,6 @@
 //! The data directories that released programs wrote before they were killed. `.ci/record_data.py` describes their content.
 
-use std::{fs, path::Path};
+use std::path::Path;
 
 use leasehold::Client;
 use serde_json::{Value, json};
@@ -9,22 +9,14 @@ use tempfile::TempDir;
 use super::{
     assert_keys,
     http::{HttpAgent, new_lease_id},
+    recording,
 };
-use crate::harness::{Process, command, json_lines, leasehold};
+use crate::harness::{Process, json_lines, leasehold};
 
-const RECORDINGS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/released");
 const RELEASES: [&str; 9] = ["0.1.0", "0.1.1", "0.1.2", "0.1.3", "0.1.4", "0.1.5", "0.1.6", "0.1.7", "0.1.8"];
 
-/// A folder with the data directory, and what the released program reported about it.
 fn unpack(release: &str) -> (TempDir, Value) {
-    let dir = tempfile::tempdir().unwrap();
-    let archive = format!("{RECORDINGS}/{release}/data.tar.gz");
-    let tar = Process::spawn(command("tar").args(["-xzf", &archive]).current_dir(dir.path())).wait();
-    assert_eq!(tar.code, 0, "{tar:?}");
-    // The unpacked files are copies.
-    let accepted = disaster_recovery(dir.path(), &["accept-copy"]);
-    assert!(accepted.starts_with("accepted"), "{accepted}");
-    (dir, fs::read_to_string(format!("{RECORDINGS}/{release}/data.json")).unwrap().parse().unwrap())
+    recording::unpack(release, "data", &["data"])
 }
 
 #[track_caller]

@@ -134,7 +134,7 @@ pub(super) async fn run(
     end: Duration,
     inject: impl AsyncFn(ScheduledFault),
 ) {
-    let mut rng = Rng::of(sim.seed(), RngStream::AimedFault(number));
+    let mut rng = Rng::of_each(sim.seed(), RngStream::AimedFault, number, 0);
     // It stops no agent, so it needs no turn.
     if scheduled.fault == Fault::LostAnswer {
         return RequestFault { sim, number, scheduled, end }.lose_answer(&mut rng).await;

@@ -214,7 +214,7 @@ impl SimDisk {
             opening: 0,
             faults: ActiveFaults::default(),
             latency,
-            rng: Rng::of(seed, RngStream::Disk(agent)),
+            rng: Rng::of_each(seed, RngStream::Disk, agent, 0),
         };
         Self {
             agent,

@@ -383,7 +383,7 @@ impl Core {
             let process = ProcessId { machine: number, incarnation: machine.incarnation };
             machine.incarnation += 1;
             machine.state = MachineState::Off;
-            machine.rng = Rng::of(seed, RngStream::Agent(number, machine.incarnation));
+            machine.rng = Rng::of_each(seed, RngStream::Agent, number, machine.incarnation);
             machine.parked.clear();
             let timers = std::mem::take(&mut machine.timers);
             let tasks = state.tasks.remove_all(number);

@@ -5,83 +5,54 @@
 
 use crate::runtime::SeededRng;
 
-/// The purpose of a stream of random numbers.
+/// The purpose of a stream of random numbers. The compiler refuses a repeated number, and a changed one changes the run of
+/// every seed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RngStream {
     /// Which task runs next, and how late timers fire.
-    Schedule,
+    Schedule = 1,
     /// The delay and loss of messages.
-    Network,
-    /// The latency of a disk, and what a power cut leaves on it.
-    Disk(usize),
+    Network = 2,
+    /// The latency of a disk, and what a power cut leaves on it. One stream for each machine.
+    Disk = 3,
     /// The behaviour of clients.
-    Workload,
+    Workload = 4,
     /// The clocks of the machines.
-    Machines,
+    Machines = 5,
     /// The faults that are aimed at holders.
-    AimedFaults,
-    /// The choices of the aimed fault with this number.
-    AimedFault(usize),
+    AimedFaults = 32,
+    /// The choices of an aimed fault. One stream for each fault.
+    AimedFault = 33,
     /// The faults that are aimed at the requests of a program.
-    RequestFaults,
+    RequestFaults = 34,
     /// The choice with which the late requests of a run begin.
-    LateRequests,
+    LateRequests = 35,
     /// The faults of a swarm.
-    SwarmFaults,
+    SwarmFaults = 7,
     /// An agent's own random numbers: ids, jitter, election timeouts. One stream for each process on a machine.
-    Agent(usize, u32),
+    Agent = 6,
     /// Faults at failpoints.
-    Failpoints,
+    Failpoints = 8,
     /// The faults at failpoints of a swarm.
-    SwarmFailpoints,
+    SwarmFailpoints = 9,
     /// The members that join and leave in a swarm.
-    SwarmMembers,
+    SwarmMembers = 10,
     /// The rates of timers in a swarm.
-    SwarmTimers,
+    SwarmTimers = 11,
     /// The agents that swap their addresses in a swarm.
-    SwarmAddresses,
+    SwarmAddresses = 12,
     /// The bandwidth of bad links in a swarm.
-    SwarmBandwidth,
+    SwarmBandwidth = 13,
     /// The copied disks in a swarm.
-    SwarmCopies,
+    SwarmCopies = 18,
     /// The answers of DNS.
-    Dns,
+    Dns = 14,
     /// The faults that never heal.
-    LastingFaults,
+    LastingFaults = 15,
     /// The hints of the agents.
-    Gossip,
-    /// The seed of tokio's runtime in a process.
-    Tokio(usize, u32),
-}
-
-impl RngStream {
-    fn number(self) -> u64 {
-        let (kind, machine, incarnation) = match self {
-            Self::Schedule => (1, 0, 0),
-            Self::Network => (2, 0, 0),
-            Self::Disk(machine) => (3, machine, 0),
-            Self::Workload => (4, 0, 0),
-            Self::Machines => (5, 0, 0),
-            Self::AimedFaults => (32, 0, 0),
-            Self::SwarmFaults => (7, 0, 0),
-            Self::Agent(machine, incarnation) => (6, machine, incarnation),
-            Self::Failpoints => (8, 0, 0),
-            Self::SwarmFailpoints => (9, 0, 0),
-            Self::SwarmMembers => (10, 0, 0),
-            Self::SwarmTimers => (11, 0, 0),
-            Self::SwarmAddresses => (12, 0, 0),
-            Self::SwarmBandwidth => (13, 0, 0),
-            Self::SwarmCopies => (12, 0, 0),
-            Self::Dns => (14, 0, 0),
-            Self::LastingFaults => (15, 0, 0),
-            Self::Gossip => (16, 0, 0),
-            Self::Tokio(machine, incarnation) => (17, machine, incarnation),
-            Self::AimedFault(number) => (33, number, 0),
-            Self::RequestFaults => (34, 0, 0),
-            Self::LateRequests => (35, 0, 0),
-        };
-        kind << 56 | (machine as u64) << 32 | u64::from(incarnation)
-    }
+    Gossip = 16,
+    /// The seed of tokio's runtime. One stream for each process on a machine.
+    Tokio = 17,
 }
 
 /// One stream of random numbers.
@@ -91,8 +62,15 @@ pub(crate) struct Rng(SeededRng);
 impl Rng {
     /// This stream of the run with this seed.
     pub(crate) fn of(seed: u64, stream: RngStream) -> Self {
+        Self::of_each(seed, stream, 0, 0)
+    }
+
+    /// The same for a purpose with one stream for each machine or fault, and for each process of a machine.
+    pub(crate) fn of_each(seed: u64, stream: RngStream, index: usize, incarnation: u32) -> Self {
+        let number = (stream as u64) << 56 | (index as u64) << 32 | u64::from(incarnation);
+
         // Seeds are often 1, 2, 3. Hashing before and after they are combined makes their streams independent.
-        let mixed = SeededRng::new(seed).next_u64() ^ stream.number();
+        let mixed = SeededRng::new(seed).next_u64() ^ number;
         Self(SeededRng::new(SeededRng::new(mixed).next_u64()))
     }
 
@@ -137,24 +115,18 @@ mod tests {
 
     #[test]
     fn streams_and_seeds_are_independent() {
-        let start = |seed, stream| {
-            let mut stream = Rng::of(seed, stream);
+        let start = |seed, (stream, index, incarnation)| {
+            let mut stream = Rng::of_each(seed, stream, index, incarnation);
             [stream.next_u64(), stream.next_u64()]
         };
         let all = [
-            RngStream::Schedule,
-            RngStream::Network,
-            RngStream::Disk(0),
-            RngStream::Disk(1),
-            RngStream::Workload,
-            RngStream::Machines,
-            RngStream::SwarmFaults,
-            RngStream::Agent(1, 0),
-            RngStream::Agent(1, 1),
-            RngStream::Agent(2, 0),
-            RngStream::Failpoints,
-            RngStream::SwarmFailpoints,
-            RngStream::SwarmMembers,
+            (RngStream::Disk, 0, 0),
+            (RngStream::Disk, 1, 0),
+            (RngStream::Agent, 1, 0),
+            (RngStream::Agent, 1, 1),
+            (RngStream::Agent, 2, 0),
+            (RngStream::SwarmAddresses, 0, 0),
+            (RngStream::SwarmCopies, 0, 0),
         ];
         let mut seen = std::collections::BTreeSet::new();
         for seed in 0..50 {

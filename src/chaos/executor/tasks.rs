@@ -215,7 +215,7 @@ impl Machine {
         Self {
             incarnation: 0,
             state: MachineState::Running,
-            rng: Rng::of(seed, RngStream::Agent(machine, 0)),
+            rng: Rng::of_each(seed, RngStream::Agent, machine, 0),
             parked: Vec::new(),
             timers: BTreeMap::new(),
             #[cfg(feature = "test-support")]

@@ -121,7 +121,7 @@ impl Executor {
         if tokio.of(machine).is_none() && self.machine_state(machine) != MachineState::Off {
             let process = self.process(machine);
             let seed =
-                Rng::of(state.borrow().seed, RngStream::Tokio(machine, process.incarnation)).next_u64();
+                Rng::of_each(state.borrow().seed, RngStream::Tokio, machine, process.incarnation).next_u64();
             let runtime = SteppedRuntime::new(seed, clocks.timers(machine), tokio.has_blocked.clone())
                 .inspect_err(|error| self.0.report_panic(&format!("can't build a runtime of tokio: {error}")))
                 .ok()?;

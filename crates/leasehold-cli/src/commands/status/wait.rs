@@ -125,14 +125,14 @@ async fn check_member(client: &Client, survey: &Survey, address: &str) -> Result
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use leasehold::{AgentName, ClusterId, MemberRole, MemberStatus, StatusReport, Timing};
 
     use super::*;
     use crate::commands::status::survey::Answer;
 
     /// Node 1 and node 2 vote, and node 3 is a learner.
-    fn status(node: u64, has_quorum: bool) -> StatusReport {
+    pub(crate) fn status(node: u64, has_quorum: bool) -> StatusReport {
         let member = |node: u64| MemberStatus {
             node: NodeId::from_bits(node),
             agent: format!("agent-{node}"),

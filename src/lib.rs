@@ -133,6 +133,11 @@ pub use crate::write_lease::conformance;
 #[doc(hidden)]
 pub use crate::transport::{Certificate, Secret, Ticket, Tls};
 
+// For the `leasehold` program.
+#[cfg(feature = "tls")]
+#[doc(hidden)]
+pub use crate::types::text;
+
 /// Declares a module for each of these pages in `docs/`. rustdoc shows it, and runs its examples as tests.
 macro_rules! pages {
     ($($module:ident: $file:literal,)*) => {$(

@@ -16,6 +16,8 @@ mod permissions;
 pub(crate) mod record_queue;
 mod role;
 mod sorting;
+#[cfg(feature = "tls")]
+pub mod text;
 mod time;
 mod token;
 

@@ -6,7 +6,7 @@ use std::path::Path;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
 
 use super::small_file;
-use crate::types::limits::TLS_FILE_BYTES_MAX;
+use crate::types::{limits::TLS_FILE_BYTES_MAX, text};
 
 pub(super) fn system_authorities(setting: &str) -> Result<Vec<CertificateDer<'static>>, String> {
     let found = rustls_native_certs::load_native_certs();
@@ -18,6 +18,7 @@ pub(super) fn system_authorities(setting: &str) -> Result<Vec<CertificateDer<'st
 
 pub(super) fn read(setting: &str, path: &str) -> Result<Vec<u8>, String> {
     small_file::read(Path::new(path), TLS_FILE_BYTES_MAX)
+        .map(|bytes| text::pem_lines(&bytes).into_bytes())
         .map_err(|error| format!("can't read {setting} {path:?}: {error}"))
 }
 
@@ -25,9 +26,9 @@ pub(super) fn read_certificates(setting: &str, path: &str) -> Result<Vec<Certifi
     let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(setting, path)?).collect();
     match certificates {
         Ok(certificates) if !certificates.is_empty() => Ok(certificates),
-        Ok(_) => Err(format!(
-            "{setting} {path:?} contains no certificate; it must be PEM text in UTF-8, not DER or UTF-16"
-        )),
+        Ok(_) => {
+            Err(format!("{setting} {path:?} contains no certificate; it must be PEM text in UTF-8, not DER"))
+        }
         Err(error) => Err(format!("{setting} {path:?} is not valid PEM text: {error}")),
     }
 }

@@ -145,7 +145,8 @@ impl Paths {
 }
 
 pub(super) fn parse_token_file(bytes: &[u8]) -> Option<Token> {
-    String::from_utf8_lossy(bytes).trim_end().parse().ok().map(Token::new)
+    // An editor may have added a byte order mark when the file was restored.
+    String::from_utf8_lossy(bytes).trim_start_matches('\u{feff}').trim_end().parse().ok().map(Token::new)
 }
 
 #[async_trait]

@@ -6,10 +6,7 @@ use std::{
     path::Path,
 };
 
-/// Some editors on Windows put it at the start of a file.
-const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
-
-/// The content of a file, without a byte order mark. Blocks on the disk.
+/// The content of a file. Blocks on the disk.
 ///
 /// # Errors
 /// [`InvalidData`](io::ErrorKind::InvalidData) if it is no regular file, or has more than `bytes_max` bytes.
@@ -26,5 +23,5 @@ pub(super) fn read(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
             "{path:?} has more than {bytes_max} bytes; check that it is the right file"
         )));
     }
-    Ok(bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&bytes).to_vec())
+    Ok(bytes)
 }

@@ -62,17 +62,18 @@ it, because agents with shorter lists could form two clusters, and the --allow
 flags need at least one name. The names of `run` and the values of --subtree are
 not lists, because a name can contain a comma.
 
-Paths: a path that exists is used as written. Otherwise outer spaces and quotes
-are removed, and a leading ~, ~user, $NAME or ${NAME} is expanded, also in
-variables and files. A relative path starts at the working directory. If a
-configuration or permissions file names a file that isn't there, leasehold also
-looks beside the naming file; that doesn't apply to data-dir.
+Paths: a path that exists is used as written. Otherwise a leading ~, and each
+$NAME or ${NAME} is expanded, also in variables and files. An unset variable,
+~user, quotes, outer spaces or a backslash in a missing path are errors. A
+relative path starts at the working directory. If a configuration or permissions
+file names a file that isn't there, leasehold also looks beside the naming file;
+that doesn't apply to data-dir.
 
-Files: text is UTF-8, UTF-16 or UTF-32, with or without a byte order mark, and
-with any line ends. The size limits are 1 MiB for --config and for each secret,
-certificate or key file, 16 MiB for --permissions, and 64 KiB for a bearer token
-or a ticket. A secret, certificate or key can't be a pipe. The other files can,
-but are then never read again. A named pipe must be opened for writing in 3 s.
+Files: text is UTF-8, or UTF-16 with a byte order mark, and lines end with LF or
+CRLF. The size limits are 1 MiB for --config and for each secret, certificate or
+key file, 4 MiB for --permissions, and 64 KiB for a bearer token or a ticket. A
+secret, certificate or key can't be a pipe. The other files can, but are then
+never read again. A named pipe must be opened for writing in 3 s.
 
 Standard error: `agent`, `run`, `watch` and `mcp` never wait for its reader.
 While a pipe is full, they buffer the latest 1 MiB, and drop older lines; a

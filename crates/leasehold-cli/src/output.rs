@@ -101,10 +101,8 @@ pub(crate) fn set_suffix(set: Option<&SetInfo>) -> String {
 /// One word of a command that a shell will read.
 #[cfg(any(feature = "mcp", target_os = "linux"))]
 pub(crate) fn quote_for_shell(word: &str) -> String {
-    if !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:,".contains(c)) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
+    // Only a zero byte can't be quoted, and no argument, variable or path has one.
+    shlex::try_quote(word).unwrap_or_default().into_owned()
 }
 
 /// Prints each item as a JSON object on a line of its own.

@@ -90,7 +90,6 @@ fn read_file(path: &Path) -> Result<Permissions, CliError> {
     }
     for (role, entries) in [(Role::Client, file.client), (Role::Reader, file.reader)] {
         for (name, entry) in entries {
-            let entry = entry.into_inner();
             if entry.file.is_some() {
                 return Err(error(
                     Diagnostic::of(format!("[{role}.{name}] has a file, but only a token needs one"))
@@ -112,7 +111,6 @@ fn read_file(path: &Path) -> Result<Permissions, CliError> {
         }
     }
     for (name, entry) in file.token {
-        let entry = entry.into_inner();
         let Some(token) = &entry.file else {
             return Err(error(Diagnostic::of(format!(
                 "[token.{name}] needs `file`, the path of a file with the token"

@@ -121,7 +121,7 @@ impl Program {
     }
 }
 
+/// Only a zero byte can't be quoted, and no argument or path has one.
 fn quoted(word: &str) -> String {
-    let is_plain = !word.is_empty() && word.chars().all(|c| c.is_alphanumeric() || "_-./:,+@".contains(c));
-    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+    shlex::try_quote(word).unwrap_or_default().into_owned()
 }

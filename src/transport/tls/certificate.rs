@@ -131,23 +131,10 @@ pub(in super::super) fn identity_of(der: &CertificateDer<'_>) -> Option<(Role, A
         return None;
     }
     let (role, name) = uri.strip_prefix(URI_PREFIX)?.split_once('/')?;
-    let (role, name) = (role.parse().ok()?, AgentName::new(percent_decode(name)?).ok()?);
+    let role = role.parse().ok()?;
+    let name = AgentName::new(&*percent_encoding::percent_decode_str(name).decode_utf8().ok()?).ok()?;
     // Accept only one way to write each name.
     (Certificate::uri(role, &name) == uri).then_some((role, name))
-}
-
-fn percent_decode(text: &str) -> Option<String> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.bytes();
-    while let Some(byte) = rest.next() {
-        bytes.push(if byte == b'%' {
-            let digits = [rest.next()?, rest.next()?];
-            u8::from_str_radix(std::str::from_utf8(&digits).ok()?, 16).ok()?
-        } else {
-            byte
-        });
-    }
-    String::from_utf8(bytes).ok()
 }
 
 /// The verifier's error at this time, without any trusted authority. The verifier checks the dates first, then whether

@@ -118,8 +118,8 @@ struct TlsState {
 impl Tls {
     /// Certificates from PEM files: those of the authorities (several while one replaces another), the agent's own
     /// certificate (followed by intermediate ones, if any), and its private key, without a passphrase. Each file has at
-    /// most [`TLS_FILE_BYTES_MAX`](crate::limits::TLS_FILE_BYTES_MAX) bytes. It may be in UTF-8 or UTF-16, or be one
-    /// certificate or key in DER.
+    /// most [`TLS_FILE_BYTES_MAX`](crate::limits::TLS_FILE_BYTES_MAX) bytes. It may be in UTF-8, or in UTF-16 with a
+    /// byte order mark, or be one certificate or key in DER.
     pub fn from_files(
         ca: impl Into<PathBuf>,
         certificate: impl Into<PathBuf>,

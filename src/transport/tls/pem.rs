@@ -9,7 +9,7 @@ use rustls::{
     },
 };
 
-use crate::config::TlsFault;
+use crate::{config::TlsFault, types::text};
 
 const BEGIN: &str = "-----BEGIN ";
 
@@ -18,7 +18,7 @@ const BEGIN: &str = "-----BEGIN ";
 /// # Errors
 /// What is wrong with the file.
 pub(super) fn certificates(content: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
-    let text = normalize(content);
+    let text = text::pem_lines(content);
     let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
     match certificates.map_err(|error| describe_error(&error))? {
         found if !found.is_empty() => Ok(found),
@@ -30,7 +30,7 @@ pub(super) fn certificates(content: &[u8]) -> Result<Vec<CertificateDer<'static>
 
 /// The first private key in a file, if TLS can use it.
 pub(super) fn key(file: &str, content: &[u8]) -> Result<PrivateKeyDer<'static>, TlsFault> {
-    let text = normalize(content);
+    let text = text::pem_lines(content);
     let unusable = |detail: &str| TlsFault::UnusableKey { key: file.to_owned(), detail: detail.to_owned() };
     let malformed = |detail| TlsFault::Malformed { what: "key", file: file.to_owned(), detail };
     let key = match PrivateKeyDer::from_pem_slice(text.as_bytes()) {
@@ -52,18 +52,6 @@ pub(super) fn key(file: &str, content: &[u8]) -> Result<PrivateKeyDer<'static>, 
         )
     })?;
     Ok(key)
-}
-
-/// Plain lines of PEM. PEM is ASCII, so it is enough to drop all other bytes: that removes byte order marks, also
-/// between files that were joined, and decodes UTF-16.
-fn normalize(content: &[u8]) -> String {
-    let is_text = |byte: &&u8| byte.is_ascii_graphic() || byte.is_ascii_whitespace();
-    let text: String = content.iter().filter(is_text).map(|&byte| char::from(byte)).collect();
-    // An environment variable often has its line breaks as escapes.
-    let text = if text.trim().contains('\n') { text } else { text.replace("\\r", "\r").replace("\\n", "\n") };
-    // Files were joined, and the first one had no line break at its end.
-    let text = text.replace("----------BEGIN ", "-----\n-----BEGIN ");
-    text.split(['\r', '\n']).flat_map(|line| [line.trim(), "\n"]).collect()
 }
 
 /// Whether this is one sequence of DER with 256 bytes or more.
@@ -101,6 +89,9 @@ fn describe_content(content: &[u8], text: &str) -> String {
         None if is_pkcs12(content) => {
             "it is a PKCS #12 bundle, which `openssl pkcs12 -nodes -in FILE` unpacks".to_owned()
         }
-        None => "no line begins with -----BEGIN".to_owned(),
+        None => match text::decode(content) {
+            Err(cause) if !is_der(content) => cause.to_string(),
+            _ => "no line begins with -----BEGIN".to_owned(),
+        },
     }
 }

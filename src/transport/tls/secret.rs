@@ -23,7 +23,7 @@ use super::{
 use crate::{
     config::{TlsError, TlsFault},
     runtime::{self, lock, paths::absolute_path},
-    types::{Role, user},
+    types::{Role, text, user},
 };
 
 /// The maximum number of secrets in one text. Each handshake names all of them.
@@ -184,9 +184,10 @@ fn read(path: &Path) -> Result<Arc<[SecretBits]>, TlsError> {
     let file = path.display().to_string();
     match read_file(path) {
         Ok(content) => {
-            // Without these bytes, a byte order mark is gone, and UTF-16 is ASCII.
-            let ascii = content.into_iter().filter(|&byte| byte != 0 && byte.is_ascii());
-            parse(&ascii.map(char::from).collect::<String>(), &format!("the content of {}", user(&file)))
+            let whole = format!("the content of {}", user(&file));
+            let text =
+                text::decode(&content).map_err(|cause| invalid(format!("{whole} can't be read: {cause}")))?;
+            parse(&text, &whole)
         }
         Err(_) if TextForm::occurs_in(&file) => {
             Err(invalid("the setting needs the path of a file, and not its content".to_owned()))

@@ -21,7 +21,7 @@ use super::{
 use crate::{
     config::{self, ConfigFault, TlsError, TlsFault},
     runtime::{clock, paths::absolute_path},
-    types::{AgentName, ClusterName, Role, limits::TLS_EXPIRY_WARNING, user},
+    types::{AgentName, ClusterName, Role, limits::TLS_EXPIRY_WARNING, text, user},
 };
 
 /// Stands for mDNS among the addresses in the text of a ticket. No address looks like it.
@@ -79,9 +79,7 @@ impl Ticket {
             }
             TlsError { faults: vec![TlsFault::Unreadable { what: "ticket", file, detail }] }
         })?;
-        // Without the other bytes, a byte order mark is gone, and UTF-16 is ASCII.
-        let text = content.into_iter().filter(|byte| byte.is_ascii_graphic() || byte.is_ascii_whitespace());
-        let ticket: Self = text.map(char::from).collect::<String>().parse()?;
+        let ticket: Self = text::decode(&content).map_err(|cause| invalid(cause.to_string()))?.parse()?;
         Ok(Self { file: Some(absolute_path(path).into()), ..ticket })
     }
 

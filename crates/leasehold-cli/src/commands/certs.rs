@@ -7,10 +7,10 @@
 mod authority;
 
 use std::{
-    fs::{self, File, OpenOptions},
+    fs::{self, File, Permissions},
     io::{self, Write as _},
-    os::unix::fs::OpenOptionsExt as _,
-    path::{Path, PathBuf},
+    os::unix::fs::PermissionsExt as _,
+    path::Path,
     time::Duration,
 };
 
@@ -236,27 +236,25 @@ fn write_pair(key: (&Path, &str), cert: (&Path, &str), replace: bool) -> Result<
 }
 
 fn write_file(path: &Path, text: &str, mode: u32, replace: bool) -> Result<(), CliError> {
-    let mut temporary = path.as_os_str().to_owned();
-    temporary.push(format!(".new-{}", std::process::id()));
-    let temporary = PathBuf::from(temporary);
-    // Unlike a rename, a hard link fails if the file exists.
-    let give_name = || if replace { fs::rename(&temporary, path) } else { fs::hard_link(&temporary, path) };
-    let written = write_new_file(&temporary, text, mode).and_then(|()| give_name());
-    let _ = fs::remove_file(&temporary);
-    let synced = written.and_then(|()| match path.parent() {
-        Some(dir) if !dir.as_os_str().is_empty() => File::open(dir)?.sync_all(),
-        _ => Ok(()),
-    });
-    synced.map_err(|error| match error.kind() {
+    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let write = || -> io::Result<()> {
+        let mut file =
+            tempfile::Builder::new().permissions(Permissions::from_mode(mode)).tempfile_in(folder)?;
+        file.write_all(text.as_bytes())?;
+        file.as_file().sync_all()?;
+
+        if replace {
+            file.persist(path)?;
+        } else {
+            file.persist_noclobber(path)?;
+        }
+        File::open(folder)?.sync_all()
+    };
+
+    write().map_err(|error| match error.kind() {
         io::ErrorKind::AlreadyExists => file_exists(path),
         _ => io_error("write", path, &error),
     })
-}
-
-fn write_new_file(path: &Path, text: &str, mode: u32) -> io::Result<()> {
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()
 }
 
 fn file_exists(path: &Path) -> CliError {

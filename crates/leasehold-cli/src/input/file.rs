@@ -1,4 +1,4 @@
-//! Reads a file up to its size limit, in the encodings that editors use. It may be a pipe, as in `<(command)`.
+//! Reads a file up to its size limit. It may be a pipe, as in `<(command)`.
 //!
 //! An error is a cause and a remedy. The caller adds which file it is.
 
@@ -9,7 +9,7 @@ use std::{
     path::Path,
 };
 
-use leasehold::diagnostics::Diagnostic;
+use leasehold::{diagnostics::Diagnostic, text};
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
     fs::{OFlags, fcntl_setfl},
@@ -17,16 +17,18 @@ use rustix::{
 
 /// The largest file of `--config`.
 pub(crate) const CONFIG_BYTES_MAX: usize = 1 << 20;
-/// The largest file of `--permissions`.
-pub(crate) const PERMISSIONS_BYTES_MAX: usize = 16 << 20;
+/// The largest file of `--permissions`: 10,000 clients with 400 bytes each. The parser needs about 50 times as much memory.
+pub(crate) const PERMISSIONS_BYTES_MAX: usize = 4 << 20;
 /// The largest file with a token or a ticket.
 pub(crate) const TOKEN_FILE_BYTES_MAX: usize = 64 << 10;
 /// How long to wait for a program to open a named pipe for writing. After that, it may take any time to write.
 const WRITER_TIMEOUT: Timespec = Timespec { tv_sec: 3, tv_nsec: 0 };
 
-/// The text of a file, with `\n` at the ends of its lines.
+/// The text of a file. Its lines may end with CRLF.
 pub(crate) fn read_text(path: &Path, bytes_max: usize) -> Result<String, Diagnostic> {
-    decode(&read(path, bytes_max)?)
+    text::decode(&read(path, bytes_max)?)
+        .map(String::from)
+        .map_err(|cause| Diagnostic::new(cause.to_string()))
 }
 
 /// The bytes of a file.
@@ -67,50 +69,4 @@ fn read_at_most(path: &Path, count: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     file.take(count as u64).read_to_end(&mut bytes)?;
     if is_silent_pipe && bytes.is_empty() { Err(ErrorKind::UnexpectedEof.into()) } else { Ok(bytes) }
-}
-
-/// Decodes UTF-8, UTF-16 or UTF-32. Without a byte order mark, the zeros in the first character show the encoding.
-pub(crate) fn decode(bytes: &[u8]) -> Result<String, Diagnostic> {
-    let text = match bytes {
-        [0xFF, 0xFE, 0, 0, ..] | [1..=0xFF, 0, 0, 0, ..] => decode_utf32(bytes, u32::from_le_bytes)?,
-        [0, 0, 0xFE, 0xFF, ..] | [0, 0, 0, 1..=0xFF, ..] => decode_utf32(bytes, u32::from_be_bytes)?,
-        [0xFF, 0xFE, ..] | [1..=0xFF, 0, ..] => decode_utf16(bytes, u16::from_le_bytes)?,
-        [0xFE, 0xFF, ..] | [0, 1..=0xFF, ..] => decode_utf16(bytes, u16::from_be_bytes)?,
-        _ => decode_utf8(bytes)?,
-    };
-    // Some programs for Windows end a text with Ctrl-Z.
-    let text = text.trim_start_matches('\u{feff}').trim_end_matches('\u{1a}');
-    if text.contains('\0') {
-        return Err(Diagnostic::of("it is not a text file, because it has zero bytes")
-            .help("check that it is the right file"));
-    }
-    // Files that were joined have a byte order mark each.
-    Ok(text.replace("\r\n", "\n").replace('\r', "\n").replace("\n\u{feff}", "\n"))
-}
-
-fn decode_utf8(bytes: &[u8]) -> Result<String, Diagnostic> {
-    std::str::from_utf8(bytes).map(str::to_owned).map_err(|error| {
-        let line = bytes.iter().take(error.valid_up_to()).filter(|&&byte| byte == b'\n').count() + 1;
-        Diagnostic::of(format!(
-            "line {line} is not in UTF-8, but perhaps in the encoding ANSI (Windows-1252)"
-        ))
-        .help("save the file as UTF-8")
-    })
-}
-
-fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, Diagnostic> {
-    let (units, rest) = bytes.as_chunks();
-    let text: Result<String, _> = char::decode_utf16(units.iter().copied().map(unit)).collect();
-    text.ok().filter(|_| rest.is_empty()).ok_or_else(|| mixed_encodings("UTF-16"))
-}
-
-fn decode_utf32(bytes: &[u8], unit: fn([u8; 4]) -> u32) -> Result<String, Diagnostic> {
-    let (units, rest) = bytes.as_chunks();
-    let text: Option<String> = units.iter().copied().map(unit).map(char::from_u32).collect();
-    text.filter(|_| rest.is_empty()).ok_or_else(|| mixed_encodings("UTF-32"))
-}
-
-fn mixed_encodings(encoding: &str) -> Diagnostic {
-    Diagnostic::of(format!("it begins like a text in {encoding}, but goes on differently"))
-        .help("save the whole file as UTF-8")
 }

@@ -2,14 +2,12 @@
 //!
 //! | file | content |
 //! | --- | --- |
-//! | `file.rs` | reads a file up to its size limit, in the encodings that editors use |
+//! | `file.rs` | reads a file up to its size limit |
 //! | `path.rs` | paths that no shell has expanded |
-//! | `toml_pieces.rs` | cuts a large TOML file into pieces that take little memory to parse |
-//! | `toml_syntax.rs` | explains syntax errors in TOML |
+//! | `toml_syntax.rs` | parses TOML, and says where a mistake is |
 //! | `names.rs` | warns about names that look like others |
 
 pub(crate) mod file;
 pub(crate) mod names;
 pub(crate) mod path;
-pub(crate) mod toml_pieces;
 pub(crate) mod toml_syntax;

@@ -1,37 +1,37 @@
 //! Paths as people write them where no shell expands them: in files, in variables, and after `--flag=`.
 //!
-//! A path that exists as it is written always means that file. So a data directory is never exchanged for another one.
+//! An agent creates a data directory that is missing, and has then forgotten its votes. So a path that exists as it is
+//! written always means that file, and a missing path that looks like a mistake is refused.
 
 use std::{
-    ffi::OsString,
+    env::{self, VarError},
     io::ErrorKind,
     path::{Path, PathBuf},
 };
 
-use nix::unistd::{Uid, User};
-
-/// Removes spaces and quotes around a path, and expands `~`, `~user` or `$VARIABLE` at its start.
+/// Expands `~` at the start of a path, and each `$NAME` or `${NAME}`.
 pub(crate) fn resolve(path: PathBuf) -> Result<PathBuf, String> {
     let Some(text) = path.to_str().filter(|_| !may_exist(&path)) else { return Ok(path) };
-    let text = text.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
-    let unquote = |quote| text.strip_prefix(quote)?.strip_suffix(quote);
-    let text = unquote('"').or_else(|| unquote('\'')).unwrap_or(text);
-    let text = text.strip_prefix("file://").unwrap_or(text);
     if text.is_empty() {
         return Err("it is empty; give a path".to_owned());
     }
-    let expanded = expand(text)?;
-    if may_exist(&expanded) {
-        return Ok(expanded);
+
+    // Below `~` or `$NAME`, too, a folder that exists with a `$` in its name is that folder.
+    let (start, rest) = text.split_at(text.find('/').unwrap_or(text.len()));
+    let with_start_expanded = PathBuf::from(expand(start)? + rest);
+    if may_exist(&with_start_expanded) {
+        return Ok(with_start_expanded);
     }
-    let with_slashes = expand(&text.replace('\\', "/")).ok();
-    Ok(with_slashes.filter(|path| path.exists()).unwrap_or(expanded))
+
+    let expanded = PathBuf::from(expand(text)?);
+    check_missing_parts(&expanded)?;
+    Ok(expanded)
 }
 
 /// The file beside `settings`, if a relative path in that file names nothing in the working directory.
 pub(crate) fn beside(settings: &Path, path: &Path) -> Option<PathBuf> {
     let path = resolve(path.to_owned()).ok().filter(|path| path.is_relative() && !may_exist(path))?;
-    resolve(settings.parent()?.join(path)).ok().filter(|path| path.exists())
+    Some(settings.parent()?.join(path)).filter(|path| path.exists())
 }
 
 /// Also true if the permissions hide the answer.
@@ -39,26 +39,40 @@ fn may_exist(path: &Path) -> bool {
     !path.symlink_metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound)
 }
 
-fn expand(text: &str) -> Result<PathBuf, String> {
-    let (first, rest) = text.split_at(text.find('/').unwrap_or(text.len()));
-    let variable = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty());
-    let home = |user: nix::Result<Option<User>>| Some(user.ok()??.dir.into_os_string());
-    let start = if first == "~" {
-        let found = variable("HOME").or_else(|| home(User::from_uid(Uid::effective())));
-        found.ok_or("~ stands for the home directory, but HOME is not set; write the whole path")?
-    } else if let Some(name) = variable_name(first) {
-        variable(name)
-            .ok_or_else(|| format!("the variable {name} is not set; set it, or write the whole path"))?
-    } else {
-        let found = first.strip_prefix('~').and_then(|name| home(User::from_name(name)));
-        found.unwrap_or_else(|| first.into())
+/// An empty value counts as none, or `$NAME/data` would be `/data`.
+fn expand(text: &str) -> Result<String, String> {
+    let home = || env::home_dir()?.into_os_string().into_string().ok().filter(|home| !home.is_empty());
+    let variable = |name: &str| match env::var(name) {
+        Ok(value) if !value.is_empty() => Ok(Some(value)),
+        Ok(_) | Err(VarError::NotPresent) => Err("is not set"),
+        Err(VarError::NotUnicode(_)) => Err("is not in UTF-8"),
     };
-    Ok([start, rest.into()].into_iter().collect::<OsString>().into())
+
+    shellexpand::full_with_context(text, home, variable).map(String::from).map_err(|error| {
+        format!("the variable {} {}; set it, or write the whole path", error.var_name, error.cause)
+    })
 }
 
-/// The name in `$NAME` or `${NAME}`.
-fn variable_name(text: &str) -> Option<&str> {
-    let name = text.strip_prefix('$')?;
-    let name = name.strip_prefix('{').and_then(|name| name.strip_suffix('}')).unwrap_or(name);
-    (!name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')).then_some(name)
+/// Refuses the names that nobody wants for a new file or folder. The path was meant to lead elsewhere, perhaps to existing data.
+fn check_missing_parts(path: &Path) -> Result<(), String> {
+    let is_space = |c: char| c.is_whitespace() || c == '\u{feff}';
+    let missing = path.ancestors().take_while(|part| !may_exist(part)).filter_map(Path::file_name);
+
+    for name in missing.map(|name| name.to_string_lossy()) {
+        let mistake = if name.starts_with('~') {
+            "~ stands only for your own home directory, at the start of a path, and needs HOME; write the whole path"
+        } else if name.starts_with(['"', '\'']) {
+            "the quotes are a part of it; remove them"
+        } else if name.starts_with(is_space) || name.ends_with(is_space) {
+            "a part of it begins or ends with a space, a line end or a byte order mark; remove that"
+        } else if name.contains('\\') {
+            "it has a backslash; write / between its parts"
+        } else if name == "file:" {
+            "it is a URL; remove file://"
+        } else {
+            continue;
+        };
+        return Err(format!("{path:?} doesn't exist, and {mistake}"));
+    }
+    Ok(())
 }

@@ -116,7 +116,7 @@ fn a_mistake_in_a_file_is_reported_with_its_line() {
     fail("conect = \"a:1\"", status, &["leasehold.toml, line 1", "\"conect\"", "did you mean \"connect\"?"]);
     fail("\n\nxyzzy = 1", status, &["line 3", "no flag \"xyzzy\"", "--help"]);
     fail("config = \"other\"", status, &["no flag \"config\""]);
-    fail("connect = a:1", status, &["line 1", "not valid TOML", "quotes"]);
+    fail("connect = a:1", status, &["line 1", "not valid TOML", "must be quoted"]);
     fail("json = \"yes\"", status, &["json must be true or false"]);
     fail("[agent]\ndata-dir = \"\"", status, &["line 2: data-dir can't be \"\": it is empty"]);
     fail("connect = true", status, &["connect must be", "list of texts", "boolean"]);

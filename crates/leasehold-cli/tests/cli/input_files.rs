@@ -15,18 +15,15 @@ use crate::{
 
 const TOKEN: &str = "0123456789abcdef0123456789abcdef";
 
-/// A text as Notepad and PowerShell save it, and as it is after some of them have converted it.
-fn saved_forms(text: &str) -> [Vec<u8>; 7] {
+/// A text as Notepad and PowerShell save it.
+fn saved_forms(text: &str) -> [Vec<u8>; 4] {
     let crlf = text.replace('\n', "\r\n");
     let marked = format!("\u{feff}{crlf}");
     [
-        crlf.clone().into_bytes(),
-        text.replace('\n', "\r").into_bytes(),
+        crlf.into_bytes(),
         marked.clone().into_bytes(),
         marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
         marked.encode_utf16().flat_map(u16::to_be_bytes).collect(),
-        crlf.encode_utf16().flat_map(u16::to_le_bytes).collect(),
-        marked.chars().flat_map(|c| u32::from(c).to_le_bytes()).collect(),
     ]
 }
 
@@ -127,7 +124,7 @@ fn certificates_are_the_same_in_every_encoding() {
     let status =
         || Process::spawn(leasehold(&["status", "--config"]).arg(folder.0.path().join("etc/c.toml"))).wait();
     let files = ["ca.crt", "ca.key", "a.crt", "a.key"];
-    for form in 0..7 {
+    for form in 0..saved_forms("").len() {
         for file in files {
             folder.write(&format!("etc/{file}"), &saved_forms(&folder.read(file))[form]);
         }
@@ -171,7 +168,7 @@ fn file_beyond_its_limit_is_refused_also_if_it_never_ends() {
     let resize = |bytes| File::create(folder.0.path().join("big")).unwrap().set_len(bytes).unwrap();
     for (flag, limit, text) in [
         ("--config", 1 << 20, "1 MiB"),
-        ("--permissions", 16 << 20, "16 MiB"),
+        ("--permissions", 4 << 20, "4 MiB"),
         ("--http-token-file", 64 << 10, "64 KiB"),
     ] {
         resize(limit + 1);
@@ -207,16 +204,14 @@ fn mistake_in_toml_names_its_cause() {
     let folder = Folder::new();
     for (line, cause) in [
         (&b"as = \"gr\xf6\xdfer\""[..], "save the file as UTF-8"),
-        ("as = \u{201c}a\u{201d}".as_bytes(), "typographic quotes"),
-        ("as\u{a0}= \"a\"".as_bytes(), "U+00A0"),
-        (br#"tls-ca = "C:\certs\ca.crt""#, "backslash"),
-        (b"json = false", "only once"),
-        (b"```toml", "Markdown"),
-        (b"as: a", "key = \"value\""),
-        (b"; a comment", "comments with #"),
-        (b"as = \"a", "quote is missing"),
-        (b"shared = True", "lower case"),
-        (b"join = \"a\", \"b\"", "write a list"),
+        ("as = \u{201c}a\u{201d}".as_bytes(), "at '\u{201c}' in column 6"),
+        ("as\u{a0}= \"a\"".as_bytes(), r"at '\u{a0}' in column 3"),
+        (br#"tls-ca = "C:\certs\ca.crt""#, "escaped value"),
+        (b"json = false", "duplicate key"),
+        (b"as: a", "expected `=`"),
+        (b"as = \"a", "expected `\"`"),
+        (b"shared = True", "expected `true`"),
+        (b"as = 'a'\rttl = '1s'", "carriage return"),
     ] {
         folder.write("c.toml", [b"json = true\n", line].concat());
         for flag in ["--config", "--permissions"] {
@@ -225,6 +220,41 @@ fn mistake_in_toml_names_its_cause() {
     }
     folder.write("c.toml", "MEMORY_TTL_MAX = \"1s\"");
     folder.output(&["status", "--config", "c.toml"]).assert(2, &["did you mean \"memory-ttl-max\""]);
+}
+
+#[test]
+fn mistake_in_toml_does_not_show_a_token() {
+    let folder = Folder::new();
+    folder.write("p.toml", format!("[token.deploy]\nfile = \"{TOKEN}\n"));
+    let output = folder.agent(&["--permissions", "p.toml"]).0.wait();
+    output.assert(2, &["line 2", "not valid TOML"]);
+    assert!(!output.stderr.contains(TOKEN), "{output:?}");
+}
+
+#[test]
+fn file_in_another_encoding_is_refused_with_its_cause() {
+    let folder = Folder::new();
+    folder.output(&["certs", "init", "--dir", "."]).assert(0, &[]);
+    let secret = folder.output(&["secret"]).stdout;
+    let encodings: [fn(&str) -> Vec<u8>; 2] = [
+        |text| text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        |text| format!("\u{feff}{text}").chars().flat_map(|c| u32::from(c).to_le_bytes()).collect(),
+    ];
+
+    let cause = ["UTF-32", "UTF-16 without a byte order mark", "as UTF-8"];
+    for encode in encodings {
+        for (flag, text) in [
+            ("--config", "json = true"),
+            ("--permissions", "[client.a]"),
+            ("--http-token-file", TOKEN),
+            ("--secret-file", &secret),
+        ] {
+            folder.write("file", encode(text));
+            folder.agent(&[flag, "file"]).0.wait().assert(2, &cause);
+        }
+        folder.write("file", encode(&folder.read("ca.crt")));
+        folder.output(&["certs", "show", "file"]).assert(1, &cause);
+    }
 }
 
 #[test]

@@ -146,21 +146,41 @@ fn paths_are_expanded_where_no_shell_has_done_it() {
     let output = |args: &[&str]| {
         let mut command = leasehold(args);
         command.current_dir(work.path()).env("HOME", home.path()).env_remove("UNSET");
+        command.env("NAME", "certs").env("EMPTY", "");
         Process::spawn(&mut command).wait()
     };
     output(&["certs", "init", "--dir=~/certs"]).assert(0, &[]);
     assert!(home.path().join("certs/ca.key").exists());
-    let url = format!("file://{}/certs", home.path().display());
-    for path in
-        ["$HOME/certs", "${HOME}/certs/", "\"~/certs\"", " ~/certs/ca.crt\r", "~\\certs\\ca.crt", &url]
-    {
+    for path in ["$HOME/certs", "${HOME}/certs/", "~/$NAME/ca.crt"] {
         output(&["certs", "show", path]).assert(0, &[]);
     }
-    output(&["certs", "init", "--dir", "$UNSET/certs"]).assert(2, &["UNSET is not set"]);
+
+    // Each of these is meant to be the existing directory, and must not become a new one.
+    let url = format!("file://{}/certs", home.path().display());
+    for (path, cause) in [
+        ("$UNSET/certs", "UNSET is not set"),
+        ("certs/$UNSET", "UNSET is not set"),
+        ("$EMPTY./certs", "EMPTY is not set"),
+        ("~root/certs", "own home directory"),
+        ("./~/certs", "own home directory"),
+        ("\"~/certs\"", "quotes"),
+        ("'certs'", "quotes"),
+        (" certs", "space"),
+        ("~/certs\r", "line end"),
+        ("\u{feff}certs", "byte order mark"),
+        ("$HOME\\certs", "backslash"),
+        (&url, "URL"),
+    ] {
+        output(&["certs", "init", "--dir", path]).assert(2, &[cause]);
+    }
     assert_eq!(fs::read_dir(work.path()).unwrap().count(), 0);
+    assert_eq!(fs::read_dir(home.path()).unwrap().count(), 1);
 
     // A directory with the literal name may have an agent's data.
     fs::create_dir_all(work.path().join("~/old")).unwrap();
     output(&["certs", "init", "--dir", "~/old"]).assert(0, &[]);
     assert!(work.path().join("~/old/ca.key").exists() && !home.path().join("old").exists());
+    fs::create_dir(home.path().join("$NAME")).unwrap();
+    output(&["certs", "init", "--dir", "~/$NAME"]).assert(0, &[]);
+    assert!(home.path().join("$NAME/ca.key").exists());
 }

@@ -5,6 +5,7 @@ use std::{fmt, path::Path};
 use leasehold::{
     diagnostics::{Diagnose as _, Diagnostic},
     limits::TLS_FILE_BYTES_MAX,
+    text::pem_lines,
 };
 use rcgen::{CertificateParams, Issuer, KeyIdMethod, KeyPair, PublicKeyData, SignatureAlgorithm, SigningKey};
 use rustls::{
@@ -111,15 +112,9 @@ fn failed(error: impl fmt::Display) -> CliError {
     CliError::new(format!("can't create the certificate: {error}"))
 }
 
-/// The lines of a PEM file without their indentation.
-fn pem_text(content: &[u8]) -> String {
-    let text = file::decode(content).unwrap_or_else(|_| String::from_utf8_lossy(content).into_owned());
-    text.lines().flat_map(|line| [line.trim(), "\n"]).collect()
-}
-
 /// The certificates of a file in PEM or DER that can be parsed.
 fn parse_certificates(content: &[u8]) -> Vec<Certificate> {
-    let text = pem_text(content);
+    let text = pem_lines(content);
     let ders = CertificateDer::pem_slice_iter(text.as_bytes())
         .map_while(Result::ok)
         .chain([content.to_vec().into()]);
@@ -135,7 +130,7 @@ struct AuthorityKey {
 
 impl AuthorityKey {
     fn parse(content: &[u8]) -> Result<Self, Diagnostic> {
-        let text = pem_text(content);
+        let text = pem_lines(content);
         let der = PrivateKeyDer::from_pem_slice(text.as_bytes()).ok();
         let der =
             der.or_else(|| PrivateKeyDer::try_from(content).ok()).ok_or(if text.contains("ENCRYPTED") {

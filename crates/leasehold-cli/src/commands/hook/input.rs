@@ -108,9 +108,9 @@ impl Input {
         if bytes.len() as u64 > INPUT_BYTES_MAX {
             return Err(format!("it has more than {} MiB", INPUT_BYTES_MAX >> 20));
         }
-        let json = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
+        let json = leasehold::text::decode(&bytes).map_err(|cause| cause.to_string())?;
         let mut input: Self =
-            serde_json::from_slice(json).map_err(|error| format!("it is not the JSON of a hook: {error}"))?;
+            serde_json::from_str(&json).map_err(|error| format!("it is not the JSON of a hook: {error}"))?;
         // Cursor passes the arguments of a server's tool as text.
         if let Some(Ok(arguments @ Value::Object(_))) = input.tool_input.as_str().map(str::parse) {
             input.tool_input = arguments;

@@ -3,8 +3,9 @@
 //! It adds, and updates a hook that an earlier release has written. If the files have other settings for leasehold, or can't be understood, it changes none of them.
 
 use std::{
-    fs,
-    io::{self, ErrorKind},
+    fs::{self, Permissions},
+    io::{self, ErrorKind, Write as _},
+    os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
 };
 
@@ -210,8 +211,9 @@ fn program() -> Result<String, CliError> {
     Ok(if found.as_ref() == Some(&own) { PROGRAM.to_owned() } else { own.to_string_lossy().into_owned() })
 }
 
-fn flags_of(call: &str) -> Option<&str> {
-    call.split_once(" hook --").map(|(_, flags)| flags)
+/// As words, because a flag can be quoted in several ways.
+fn flags_of(call: &str) -> Option<Vec<String>> {
+    shlex::split(call.split_once(" hook --")?.1)
 }
 
 /// A file of settings, which need not exist.
@@ -324,18 +326,18 @@ impl Settings {
             return Ok(());
         }
         let path = self.path.canonicalize().unwrap_or_else(|_| self.path.clone());
-        path.parent().map_or(Ok(()), fs::create_dir_all)?;
-        let temporary = path.with_extension(format!("{}.tmp", std::process::id()));
-        let mut file = fs::File::create_new(&temporary)?;
-        let replaced = (|| {
-            // Settings can contain secrets, so the permissions come first.
-            if let Ok(old) = fs::metadata(&path) {
-                file.set_permissions(old.permissions())?;
-            }
-            io::Write::write_all(&mut file, self.text.as_bytes())?;
-            file.sync_all()?;
-            fs::rename(&temporary, &path)
-        })();
-        replaced.inspect_err(|_| drop(fs::remove_file(&temporary)))
+        let folder = path.parent().unwrap_or(Path::new("."));
+        fs::create_dir_all(folder)?;
+
+        // Settings can contain secrets, so the permissions come first. Those of a new file are left to the umask.
+        let mut file =
+            tempfile::Builder::new().permissions(Permissions::from_mode(0o666)).tempfile_in(folder)?;
+        if let Ok(old) = fs::metadata(&path) {
+            file.as_file().set_permissions(old.permissions())?;
+        }
+        file.write_all(self.text.as_bytes())?;
+        file.as_file().sync_all()?;
+        file.persist(&path)?;
+        Ok(())
     }
 }

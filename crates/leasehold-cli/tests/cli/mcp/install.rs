@@ -115,6 +115,20 @@ fn existing_settings_stay_as_they_are() {
 }
 
 #[test]
+fn hook_with_other_quotes_is_the_same_hook() {
+    let laptop = Laptop::new();
+    let flags = ["--local", "--prefix", "a,b/"];
+    laptop.install(&flags).assert(0, &[]);
+
+    let installed = laptop.text(".claude/settings.json");
+    let without_quotes = installed.replace("'a,b/'", "a,b/");
+    assert_ne!(installed, without_quotes);
+    fs::write(laptop.root().join(".claude/settings.json"), &without_quotes).unwrap();
+    laptop.install(&flags).assert(0, &[]);
+    assert_eq!(laptop.text(".claude/settings.json"), without_quotes);
+}
+
+#[test]
 fn hooks_of_an_earlier_release_are_updated_and_keep_their_prefix() {
     let laptop = Laptop::new();
     laptop.install(&["--local", "--prefix", "app/"]).assert(0, &[]);

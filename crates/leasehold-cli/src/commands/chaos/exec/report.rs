@@ -250,7 +250,7 @@ late requests: 0; lost answers: 0; restarts after an exit: 0"#;
         };
         assert_eq!(
             repeat_command(&args, 7, &[("LEASEHOLD_TTL", "1m 5s".to_owned())]),
-            r"LEASEHOLD_TTL='1m 5s' leasehold chaos exec --replicas 5 --for 1.5s --seed 7 --agents --restart --service-faults --grants-within 60s --service db --service-ready ping --check 'test -s '\''a b'\''' -- app '' '$x'"
+            r#"LEASEHOLD_TTL='1m 5s' leasehold chaos exec --replicas 5 --for 1.5s --seed 7 --agents --restart --service-faults --grants-within 60s --service db --service-ready ping --check "test -s 'a b'" -- app '' '$x'"#
         );
     }
 }

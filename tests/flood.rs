@@ -58,7 +58,7 @@ async fn start_agents(quotas: Quotas) -> (Vec<Agent>, Vec<String>) {
         Agent::builder(format!("agent-{at}"))
             .listen(address)
             .founders(addresses.clone())
-            .timing(Timing { ttl: TTL, memory_ttl_max: TTL, ..Timing::default() })
+            .timing(Timing { ttl: TTL, ttl_max_default: TTL, ..Timing::default() })
             .quotas(quotas)
             .start_within(TIMEOUT)
             .start()

@@ -43,7 +43,7 @@ pub(crate) fn agent_builder(at: usize, addresses: &[String], ttl_max: Duration) 
         .listen(&addresses[at])
         .discover(addresses)
         .expect(SIZE_MIN)
-        .memory_ttl_max(ttl_max)
+        .ttl_max(ttl_max)
         .start_within(PATIENCE)
 }
 

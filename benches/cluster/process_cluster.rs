@@ -42,8 +42,8 @@ fn timing_of(name: &str) -> Timing {
     match name {
         "fast_lan" => Timing::fast_lan(),
         // The first grant doesn't wait 10 s for the leases of an earlier cluster. Only for agents with data directories,
-        // because in memory the same setting limits the ttl.
-        "no_wait" => Timing { memory_ttl_max: Duration::ZERO, ..Timing::default() },
+        // because in memory the same default limits the ttl.
+        "no_wait" => Timing { ttl_max_default: Duration::ZERO, ..Timing::default() },
         _ => Timing::default(),
     }
 }

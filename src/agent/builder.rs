@@ -5,7 +5,6 @@ mod defaults;
 mod lan;
 #[cfg(feature = "tls")]
 mod secret;
-mod warnings;
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
@@ -54,8 +53,7 @@ const DEFAULT_FORGET_AFTER: Duration = Duration::from_secs(5 * 60);
 /// | [`forget_after`](Self::forget_after) | 5 min | when an unreachable learner is removed |
 /// | [`quotas`](Self::quotas) | [`Quotas::default`] | limits for each peer, and for all together |
 /// | [`ttl`](Self::ttl) | 10 s | the default ttl of leases |
-/// | [`memory_ttl_max`](Self::memory_ttl_max) | 10 s | the longest ttl without data directories |
-/// | [`ttl_max`](Self::ttl_max) | with `expect`, 10 s | the longest ttl, and the bootstrap wait |
+/// | [`ttl_max`](Self::ttl_max) | 10 s; with data directories and without `expect`, only the wait | the longest ttl, and the bootstrap wait |
 /// | [`leave_on_stop`](Self::leave_on_stop) | `false` | whether a shutdown leaves the cluster |
 /// | [`start_within`](Self::start_within) | unlimited | the timeout of `start` |
 /// | [`share_runtime`](Self::share_runtime) | `false` | whether the agent runs on your multi-thread runtime |
@@ -82,7 +80,7 @@ pub struct AgentBuilder {
     pub(crate) uses_lan: bool,
     expect: Option<usize>,
     cluster_name: Option<String>,
-    ttl_max: Option<Duration>,
+    pub(super) ttl_max: Option<Duration>,
     leaves_on_stop: bool,
     listen: Option<String>,
     advertise: Option<String>,
@@ -99,8 +97,7 @@ pub struct AgentBuilder {
     timing: Timing,
     /// Replaces that of `timing`.
     ttl: Option<Duration>,
-    /// Replaces that of `timing`.
-    memory_ttl_max: Option<Duration>,
+    holders_gone: bool,
     start_within: Option<Duration>,
     host: HostSettings,
     permissions: Permissions,
@@ -135,7 +132,7 @@ impl Default for AgentBuilder {
             fixed_membership: false,
             timing: Timing::default(),
             ttl: None,
-            memory_ttl_max: None,
+            holders_gone: false,
             start_within: None,
             host: HostSettings::default(),
             permissions: Permissions::default(),
@@ -223,11 +220,12 @@ impl AgentBuilder {
         self
     }
 
-    /// The longest ttl of a lease, with or without data directories. A cluster that forms by itself grants nothing for this long,
+    /// The longest ttl of a lease, with or without data directories. A new cluster grants nothing for this long,
     /// so no lease of a cluster whose data is lost is still held then. The shortest setting among the members applies. It also
     /// limits the default ttl.
     ///
-    /// With [`expect`](Self::expect) the default is [`memory_ttl_max`](Self::memory_ttl_max), 10 s. Otherwise there is none.
+    /// The default is 10 s, or 30 s with [`Timing::wan`]. Without [`expect`](Self::expect), the default limits the ttl only
+    /// while most voters are in memory.
     ///
     /// If a client or member of an older cluster connects to a new one, the new cluster grants nothing until the longest ttl of the
     /// older cluster has passed. A client whose leases outlast the bootstrap wait contacts an agent every few seconds, so that a new
@@ -240,10 +238,10 @@ impl AgentBuilder {
     }
 
     /// Makes [`Agent::shutdown`] leave the cluster, as [`Agent::leave`] does, however few voters remain. An agent with
-    /// [discovery](Self::discover) and without a data directory always does.
+    /// [discovery](Self::discover) and without a data directory always does. A [founder](Self::founders) never does,
+    /// and refuses this setting.
     ///
-    /// Hazard: if all agents stop in turn, only the last one has the data. If [founders](Self::founders) without data directories
-    /// leave while other members go on, they form a second cluster at their next start.
+    /// Hazard: if all agents stop in turn, only the last one has the data.
     pub fn leave_on_stop(mut self, leaves: bool) -> Self {
         self.leaves_on_stop = leaves;
         self
@@ -268,16 +266,11 @@ impl AgentBuilder {
     /// An agent that is not among the founders joins their cluster. An agent that lost its data joins the others again. Give a
     /// [`data_dir`](Self::data_dir) to all founders, or to none.
     ///
-    /// Such a cluster doesn't shrink when an agent stops. If it did, a member that joined later could go on alone, while the restarted
-    /// founders, which contact only each other, bootstrap a second cluster.
+    /// Such a cluster doesn't shrink when an agent stops. Founders in memory keep most of the votes. So a single one is the
+    /// only voter, and each of its restarts forms a new cluster, which the other agents join.
     ///
-    /// Without [`ttl_max`](Self::ttl_max), the bootstrap wait is [`memory_ttl_max`](Self::memory_ttl_max). With data directories,
-    /// longer ttls are then allowed, and the leader warns once that such a lease would outlast the wait after a loss of all data.
-    ///
-    /// Hazard: if *all* founders lost their data, they form a new
-    /// cluster, even if agents that joined later still run the old one, unless its leader calls them in time. Then a name can have two holders, so stop those
-    /// agents and all holders first. A single founder without a [`data_dir`](Self::data_dir) forms a new cluster at every
-    /// restart. That takes 10 s ([`memory_ttl_max`](Self::memory_ttl_max)).
+    /// Hazard: if *all* founders lose their data directories, they form a new cluster. It gives way if the old one still
+    /// works, and calls them during the bootstrap wait. Behind a partition, a name can have two holders.
     pub fn founders<S: Into<String>>(mut self, addresses: impl IntoIterator<Item = S>) -> Self {
         self.founders = addresses.into_iter().map(Into::into).collect();
         self
@@ -289,7 +282,7 @@ impl AgentBuilder {
     /// start.
     ///
     /// Hazard: if such a founder is only cut off, and has the data of an older cluster whose other founders have lost
-    /// theirs, that cluster is given up. Its leases end within [`memory_ttl_max`](Self::memory_ttl_max), for which the
+    /// theirs, that cluster is given up. Its leases end within [`ttl_max`](Self::ttl_max), for which the
     /// new cluster waits; if they had a longer ttl, start the new one after that time.
     pub fn missing_founders<S: Into<String>>(mut self, addresses: impl IntoIterator<Item = S>) -> Self {
         self.missing_founders = addresses.into_iter().map(Into::into).collect();
@@ -301,7 +294,7 @@ impl AgentBuilder {
     ///
     /// An agent that joined before and still has its data directory continues as the same member, even at another
     /// address. If it is the only member of its cluster, and another cluster works at these addresses, it refuses to start, or
-    /// [stops](crate::Agent::stopped) when that cluster answers.
+    /// [stops](crate::Agent::stopped) when that cluster answers. Such an agent also waits while one of them is silent.
     pub fn join<S: Into<String>>(mut self, addresses: impl IntoIterator<Item = S>) -> Self {
         self.join = addresses.into_iter().map(Into::into).collect();
         self
@@ -418,10 +411,10 @@ impl AgentBuilder {
         self
     }
 
-    /// The longest ttl of a lease while most voters have no data directories. Replaces the one in
-    /// [`timing`](Self::timing), which describes it. No effect on an in-process network.
-    pub fn memory_ttl_max(mut self, ttl: Duration) -> Self {
-        self.memory_ttl_max = Some(ttl);
+    /// **Danger.** You vouch that no lease of an earlier cluster is held whenever this agent forms a new one. That
+    /// cluster skips the bootstrap wait, also after a loss of all data directories. For tests; needs a data directory.
+    pub fn danger_holders_gone(mut self) -> Self {
+        self.holders_gone = true;
         self
     }
 
@@ -465,7 +458,7 @@ impl AgentBuilder {
 
     /// The timeout of the start. After it, starting fails with [`StartError::NotReady`].
     ///
-    /// Allow the founders more than [`memory_ttl_max`](Self::memory_ttl_max): a new cluster is ready only after that.
+    /// Allow the founders more than [`ttl_max`](Self::ttl_max): a new cluster is ready only after that.
     pub fn start_within(mut self, span: Duration) -> Self {
         self.start_within = Some(span);
         self

@@ -5,12 +5,14 @@ use std::sync::{Arc, Mutex, Weak, atomic::AtomicBool};
 use super::{
     fleet::{discovery::Resolver, first_token::SeenToken, older_leases::OlderLeaseWait},
     forming::{belonging::reasons::Hindrance, shared::SharedBelonging},
+    membership::{departure_kind::Departure, former_limit::FormerLimit},
     node::Node,
     settings::{AgentSettings, StartMode},
 };
 use crate::{
     admission::Admission,
     codec,
+    config::Timing,
     lease::Renewer,
     raft::Member,
     rpc::MemberProfile,
@@ -30,6 +32,7 @@ pub(crate) struct LiveState {
     pub(super) belonging: SharedBelonging,
     /// Whether the agent wants no vote for now, because its process may be killed soon.
     pub(super) is_standby: AtomicBool,
+    pub(super) former_limit: FormerLimit,
     pub(super) renewer: Arc<Renewer>,
     pub(super) older_leases: OlderLeaseWait,
     pub(super) seen_token: Arc<SeenToken>,
@@ -61,6 +64,26 @@ impl LiveState {
         }
     }
 
+    /// What becomes of this agent's membership when it is shut down. `None` if it stays as it is.
+    pub(super) fn departure_on_stop(&self) -> Option<Departure> {
+        let settings = &self.settings;
+        match settings.discovery() {
+            Some(_) if !settings.backends.is_durable() && self.own_founders().is_none() => {
+                Some(Departure::ForGood)
+            }
+            _ if settings.leaves_on_stop => Some(Departure::Leave),
+            Some(_) if settings.backends.is_durable() => {
+                Some(Departure::MayReturn { voters_min: settings.voters_min() })
+            }
+            _ => None,
+        }
+    }
+
+    /// The timing that this agent tells others.
+    pub(super) fn timing(&self) -> Timing {
+        self.former_limit.apply_to(self.settings.timing)
+    }
+
     pub(super) fn profile(&self) -> MemberProfile {
         MemberProfile {
             zone: self.settings.zone.clone(),
@@ -76,7 +99,7 @@ impl LiveState {
 
     /// The entry of this agent in a membership, without a start number.
     pub(super) fn member(&self) -> Member {
-        // An agent that never forms a cluster by itself needs no limit, not even in memory.
+        // Such an agent must not put a limit on a cluster that has none (`fleet/ttl_limit.rs`).
         let ttl_max = self.settings.ttl_max.or(self.settings.is_formed_by_command().then_some(TTL_MAX));
         Member {
             agent: self.settings.name.as_str().to_owned(),

@@ -176,9 +176,6 @@ impl Agent {
                 .map_err(|_| hung_start(within))??,
             None => open.await?,
         };
-        for warning in &settings.warnings {
-            tracing::warn!(agent = %settings.name, "{warning}");
-        }
         let current = CurrentNode::new(live.clone(), startup.handle());
         current.stop_with_runtime();
         if let Some(lan) = &live.lan {
@@ -259,20 +256,28 @@ impl Agent {
         current.start().listen_address.parse().ok().filter(|_| current.settings().backends.is_tcp())
     }
 
-    /// Forms a new cluster of this agent and those that it has [discovered](AgentBuilder::discover), which grants at once. Call it
-    /// once, after [`AgentBuilder::start_in_background`]; then [`ready`](Self::ready) returns. With
-    /// [hints](crate::peers::Peers::hints), it first waits until they have had no new address for some seconds.
+    /// Forms a new cluster of this agent and those that it has [discovered](AgentBuilder::discover), if all of them answer. Call it
+    /// once, after [`AgentBuilder::start_in_background`]; [`ready`](Self::ready) returns after the
+    /// [bootstrap wait](AgentBuilder::ttl_max). With [hints](crate::peers::Peers::hints), it first waits until they have had no new
+    /// address for some seconds.
     ///
-    /// Hazard: you vouch that there is no cluster which these agents can't reach, and that the leases of an older one have ended.
-    /// So never call it at every start: use [`AgentBuilder::expect`] for that.
+    /// Hazard: with hints, you vouch that there is no cluster which these agents can't reach. So never call it at every start there.
     ///
     /// # Errors
     /// [`InitError`] if an agent knows a cluster already, or if none was formed within 10 s, or 30 s with hints.
     pub async fn init(&self) -> Result<ClusterId, InitError> {
-        self.init_boxed().await
+        self.init_boxed(false).await
     }
 
-    fn init_boxed(&self) -> BoxFuture<'_, Result<ClusterId, InitError>> {
+    /// The same without the bootstrap wait. You vouch that no lease of an earlier cluster is held.
+    ///
+    /// # Errors
+    /// As for [`init`](Self::init).
+    pub async fn init_holders_gone(&self) -> Result<ClusterId, InitError> {
+        self.init_boxed(true).await
+    }
+
+    fn init_boxed(&self, holders_gone: bool) -> BoxFuture<'_, Result<ClusterId, InitError>> {
         let current = &self.shared.current;
         let has_hints = current.settings().discovery().is_some_and(|discovery| discovery.has_hints());
         Box::pin(crate::lease::repeat_init(
@@ -282,7 +287,12 @@ impl Agent {
                 current
                     .check_running()
                     .map_err(|stopped| InitError::Refused { detail: stopped.to_string() })?;
-                match runtime::select2(current.start().init(within), current.wait_until_stopped()).await {
+                match runtime::select2(
+                    current.start().init(holders_gone, within),
+                    current.wait_until_stopped(),
+                )
+                .await
+                {
                     runtime::Either::First(reply) => InitError::check(reply),
                     runtime::Either::Second(reason) => {
                         Err(InitError::Refused { detail: format!("the agent has stopped: {reason}") })

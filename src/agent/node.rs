@@ -147,6 +147,7 @@ impl Node {
             tasks.spawn(keep_connections_ready(self.consensus().clone(), self.context.transport.clone()));
         }
         tasks.spawn(live.renewer.clone().run(self.router.clone()));
+        tasks.spawn(self.lessor.reopening.clone().run());
         tasks.spawn(older_leases::pass_on(self.context.clone()));
         tasks.spawn(TtlLimit::new(&self.context).report_adoption());
         let node = self.clone();
@@ -229,14 +230,14 @@ impl Node {
     /// Tells the leader whether this node wants a vote. On standby, it then gives up the one that it has, as far as it would at a stop.
     #[cfg(all(feature = "tls", any(target_os = "linux", target_vendor = "apple")))]
     pub(super) async fn announce_standby(&self, is_standby: bool) {
-        use departure::Departure;
+        use super::membership::departure_kind::Departure;
 
         /// For telling the leader, without the measured delays.
         const TIMEOUT: Duration = Duration::from_secs(2);
 
         let members = || self.consensus().membership().members;
         let votes = || members().get(&self.id()).is_some_and(|seat| seat.is_voter);
-        let departure = match self.context.settings.departure_on_stop().filter(|_| members().len() != 1) {
+        let departure = match self.context.live.departure_on_stop().filter(|_| members().len() != 1) {
             Some(departure @ Departure::MayReturn { .. }) => departure,
             Some(_) => Departure::Standby,
             None => return,

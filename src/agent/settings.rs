@@ -3,13 +3,11 @@
 use std::{sync::Arc, time::Duration};
 
 use super::{
-    backends::Backends,
-    fleet::discovery::Discovery,
-    membership::{departure::Departure, planner::MembershipPolicy},
-    own_name::OwnName,
+    backends::Backends, fleet::discovery::Discovery, membership::planner::MembershipPolicy, own_name::OwnName,
 };
 use crate::{
     config::{self, AddressKind, Timing},
+    raft::Member,
     runtime::clock::Clock,
     types::{ClusterName, limits::TTL_MAX},
 };
@@ -36,8 +34,8 @@ pub(crate) struct AgentSettings {
     pub(super) timing: Timing,
     /// The longest ttl that this agent allows in its cluster, and waits for in a new one.
     pub(super) ttl_max: Option<Duration>,
-    /// For the log, once the agent has its port.
-    pub(super) warnings: Vec<&'static str>,
+    /// Whether the program vouches that no lease of an earlier cluster is held.
+    pub(super) holders_gone: bool,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) backends: Backends,
 }
@@ -48,20 +46,19 @@ impl AgentSettings {
         self.timing.election_timeout_max * ATTEMPT_ELECTIONS
     }
 
-    /// The longest ttl of a lease while a majority of the voters has no data directory. There is no limit inside one
-    /// process, because its clusters end with it.
-    pub(super) fn memory_ttl_max(&self) -> Duration {
-        if self.backends.is_in_process() { TTL_MAX } else { self.timing.memory_ttl_max }
-    }
-
-    /// How long a new cluster of founders grants nothing. They may have lost their data, and clients may still hold leases of the
-    /// cluster before. There is none inside one process.
-    pub(super) fn wait_for_older_leases(&self) -> Duration {
-        if self.backends.is_in_process() {
-            Duration::ZERO
-        } else {
-            self.timing.clock_drift_max.lengthen(self.ttl_max.unwrap_or(self.timing.memory_ttl_max))
+    /// How long a new cluster of these members grants nothing. Clients may still hold leases of the cluster before, in
+    /// which any of them may have set the limit. There is no such cluster inside one process.
+    pub(super) fn bootstrap_wait<'a>(&self, members: impl IntoIterator<Item = &'a Member>) -> Duration {
+        if self.holders_gone || self.backends.is_in_process() {
+            return Duration::ZERO;
         }
+
+        // The largest possible ttl stands for no setting (`fleet/ttl_limit.rs`).
+        let voting = members.into_iter().filter(|member| !member.learner_only);
+        let limits =
+            voting.map(|member| Duration::from_millis(member.ttl_max_ms)).filter(|limit| *limit < TTL_MAX);
+        let longest = limits.fold(self.ttl_max.unwrap_or(self.timing.ttl_max_default), Duration::max);
+        self.timing.clock_drift_max.lengthen(longest)
     }
 
     pub(super) fn is_formed_by_command(&self) -> bool {
@@ -91,16 +88,6 @@ impl AgentSettings {
         let expect = self.discovery().and_then(|discovery| discovery.expect);
         let voters = expect.max(self.membership_policy.voters_min)?.min(self.membership_policy.voters_max);
         Some(voters - usize::from(voters.is_multiple_of(2)))
-    }
-
-    /// What becomes of this agent's membership when it is shut down. `None` if it stays as it is.
-    pub(super) fn departure_on_stop(&self) -> Option<Departure> {
-        match self.discovery() {
-            Some(_) if !self.backends.is_durable() => Some(Departure::ForGood),
-            _ if self.leaves_on_stop => Some(Departure::Leave),
-            Some(_) => Some(Departure::MayReturn { voters_min: self.voters_min() }),
-            None => None,
-        }
     }
 }
 

@@ -15,6 +15,11 @@ impl AgentBuilder {
         self
     }
 
+    /// Skips the bootstrap wait, unless the script has set its length.
+    pub(crate) fn without_default_wait(self) -> Self {
+        if self.ttl_max.is_none() { self.danger_holders_gone() } else { self }
+    }
+
     /// Uses a simulated network and storage.
     pub(crate) fn backend(mut self, backend: Arc<dyn Backend>) -> Self {
         self.backends.backend = Some(backend);

@@ -2,6 +2,7 @@
 //! The [checkers](super::check) are functions of the history alone.
 
 mod calls;
+mod clusters;
 mod notes;
 mod sets;
 mod watches;
@@ -12,12 +13,15 @@ use std::{
     time::Duration,
 };
 
-pub(crate) use self::sets::Scope;
 pub use self::{
     calls::{Call, CallRequest, CallResponse},
     notes::RecordedNote,
     sets::RecordedSet,
     watches::{WatchRecord, WatchSession, WatchedNames},
+};
+pub(crate) use self::{
+    clusters::{ClusterRun, LeaseRun},
+    sets::Scope,
 };
 use super::{environment::FailpointEffect, faults::NOTICED_CLOCK_JUMP, lasting::LastingFaults};
 #[doc(hidden)]
@@ -26,7 +30,7 @@ use crate::{
     expiry::holder::LossReason,
     rpc::{Change, ChangeKind},
     runtime::failpoint::Failpoint,
-    types::{LeaseId, Mode, Name, NodeId, Token},
+    types::{ClusterId, LeaseId, Mode, Name, NodeId, Token},
 };
 
 /// The history of a run. All times are true times since the start.
@@ -95,6 +99,8 @@ pub struct History {
     pub(crate) requesters: BTreeMap<LeaseId, usize>,
     /// For each lease and waiter, when its last confirmed renewal was sent. Unlike `calls`, it has the renewals in the background.
     pub(crate) last_renewals: BTreeMap<LeaseId, Duration>,
+    /// The clusters that have applied entries.
+    pub(crate) clusters: BTreeMap<ClusterId, ClusterRun>,
     /// The agents whose clocks have jumped back. Unlike `faults`, it includes the operations of the script.
     pub(crate) clocks_set_back: BTreeSet<usize>,
 }

@@ -23,7 +23,7 @@ use crate::{
     lease::Lease,
     rpc::{Change, ChangeKind, Filter},
     state_machine::{Event, LeaseTable},
-    types::{LeaseId, Mode, NodeId, Token},
+    types::{ClusterId, LeaseId, Mode, NodeId, Token},
 };
 
 /// The number of entries between two digests of the whole table. A digest after each entry would take most of the time
@@ -221,6 +221,15 @@ impl Recorder {
             changes
         };
         self.observe(|held| changes.iter().filter_map(LoggedChange::scope).any(|scope| scope.overlaps(held)));
+    }
+
+    /// The same entry, for the history of its cluster.
+    pub(crate) fn record_in_cluster(&self, agent: usize, cluster: ClusterId, index: u64, events: &[Event]) {
+        let at = self.now();
+        let mut state = self.state();
+        if let Some(process) = state.processes.get(&agent).copied() {
+            state.history.clusters.entry(cluster).or_default().add(process, at, index, events);
+        }
     }
 
     /// An agent is about to apply an entry that sets the membership.

@@ -273,16 +273,24 @@ impl ClientBuilder {
     /// # Errors
     /// [`InitError`] if an agent knows a cluster already, or if none was formed in time.
     pub async fn init(self) -> Result<ClusterId, InitError> {
-        self.init_boxed().await
+        self.init_boxed(false).await
     }
 
-    fn init_boxed(self) -> BoxFuture<'static, Result<ClusterId, InitError>> {
+    /// The same as [`Agent::init_holders_gone`](crate::Agent::init_holders_gone): the new cluster grants at once.
+    ///
+    /// # Errors
+    /// As for [`init`](Self::init).
+    pub async fn init_holders_gone(self) -> Result<ClusterId, InitError> {
+        self.init_boxed(true).await
+    }
+
+    fn init_boxed(self, holders_gone: bool) -> BoxFuture<'static, Result<ClusterId, InitError>> {
         Box::pin(async move {
             let (clock, within, connector) =
                 (self.clock.clone(), self.connect_within, self.connector().await?);
             let default =
                 if connector.has_hints() { config::timers::INIT_TIME_WITH_HINTS } else { CONNECT_TIMEOUT };
-            connector.init(clock.as_ref(), within.unwrap_or(default)).await
+            connector.init(clock.as_ref(), holders_gone, within.unwrap_or(default)).await
         })
     }
 

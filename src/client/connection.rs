@@ -324,7 +324,12 @@ impl Connector {
     }
 
     /// Tells the first agent that answers to form a cluster. An error names the failure at each host that was asked.
-    pub(super) async fn init(&self, clock: &dyn Clock, within: Duration) -> Result<ClusterId, InitError> {
+    pub(super) async fn init(
+        &self,
+        clock: &dyn Clock,
+        holders_gone: bool,
+        within: Duration,
+    ) -> Result<ClusterId, InitError> {
         let (transport, _identity) = self.transport();
         // After a request without an answer, a refusal doesn't prove that no cluster was formed.
         let (caller, may_have_formed) = (transport.as_ref(), &AtomicBool::new(false));
@@ -334,7 +339,7 @@ impl Connector {
             hosts.sort();
             let mut failures = Vec::from_iter(hosts.is_empty().then_some(failure));
             for host in hosts {
-                let result = match try_call_once(caller, &host, &Call::init(), timeout).await {
+                let result = match try_call_once(caller, &host, &Call::init(holders_gone), timeout).await {
                     Ok(reply) => {
                         may_have_formed
                             .fetch_or(matches!(reply, Err(RequestError::Unknown(_))), Ordering::Relaxed);

@@ -87,6 +87,10 @@ pub enum ConfigFault {
     },
     /// A learner is among the founders.
     LearnerAmongFounders,
+    /// A founder would leave the cluster at its stop.
+    FounderLeaves,
+    /// An agent in memory would skip the bootstrap wait after each restart.
+    HoldersGoneInMemory,
     /// The number of voters is out of range.
     VotersMax {
         /// The requested number.
@@ -169,13 +173,6 @@ pub enum ConfigFault {
     },
     /// The default ttl is out of range.
     Ttl(TtlError),
-    /// The default ttl is too long for agents without data directories.
-    MemoryTtl {
-        /// The default ttl.
-        ttl: Duration,
-        /// The longest ttl.
-        max: Duration,
-    },
     /// Others could read and change the traffic, and everyone who reaches the port could send requests.
     Plaintext {
         /// The addresses in the settings that are not on this machine.
@@ -303,6 +300,22 @@ impl Diagnose for ConfigFault {
                     ", or allow a longer one",
                     set_by("AgentBuilder::ttl_max")
                 ]),
+            Self::FounderLeaves => text!["a founder can't leave the cluster when it stops"]
+                .because("founders that have left would form a second cluster at their next start")
+                .help(text![
+                    "remove ",
+                    setting("AgentBuilder::leave_on_stop"),
+                    "; for a cluster that shrinks with its agents, use ",
+                    setting("AgentBuilder::discover")
+                ]),
+            Self::HoldersGoneInMemory => text!["an agent in memory can't skip the bootstrap wait"]
+                .because("each restart may form a new cluster while leases of the last one are held")
+                .help(text![
+                    "remove ",
+                    setting("AgentBuilder::danger_holders_gone"),
+                    "; for a shorter wait, lower ",
+                    setting("AgentBuilder::ttl_max")
+                ]),
             Self::LearnerAmongFounders => text!["a learner can't be a founder, because founders vote"]
                 .help(text!["let it join the founders instead", set_by("AgentBuilder::join")]),
             Self::VotersMax { voters_max } => {
@@ -367,18 +380,6 @@ impl Diagnose for ConfigFault {
             Self::Quota { quota, value, min, max } => text!["the quota {quota} is {value}"]
                 .help(text!["it must be from {min} to {max}", set_by("AgentBuilder::quotas")]),
             Self::Ttl(error) => describe_default_ttl(error),
-            Self::MemoryTtl { ttl, max } => {
-                text!["the default ttl is {ttl:?}, and the longest is {max:?} without data directories"].help(
-                    text![
-                        "set a shorter ttl",
-                        set_by("AgentBuilder::ttl"),
-                        ", a data directory",
-                        set_by("AgentBuilder::data_dir"),
-                        ", or allow a longer one in memory on all agents",
-                        set_by("AgentBuilder::memory_ttl_max")
-                    ],
-                )
-            }
             Self::Plaintext { addresses } => text![
                 "without TLS, everyone who can reach these addresses can read all data and send any request"
             ]
@@ -490,8 +491,6 @@ fn describe_default_ttl(error: &TtlError) -> Diagnostic {
             set_by("AgentBuilder::ttl"),
             " and its limit (",
             setting("AgentBuilder::ttl_max"),
-            ", or else ",
-            setting("AgentBuilder::memory_ttl_max"),
             ") to at least {min:?}"
         ],
         TtlError::TooLong { .. } => text![
@@ -520,7 +519,7 @@ fn address_setting(what: &str) -> Diagnostic {
 /// The setting that has a time with this name.
 fn duration_setting(name: &str) -> Diagnostic {
     match name {
-        "ttl" | "ttl_max" | "memory_ttl_max" => setting(&format!("AgentBuilder::{name}")),
+        "ttl" | "ttl_max" => setting(&format!("AgentBuilder::{name}")),
         _ => text!["it"],
     }
 }

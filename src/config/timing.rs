@@ -18,7 +18,7 @@ use crate::{
 /// | `election_timeout_max` | 550 ms | 200 ms | 3 s |
 /// | `ttl` | 10 s | 10 s | 30 s |
 /// | `clock_drift_max` | 1 % | 1 % | 1 % |
-/// | `memory_ttl_max` | 10 s | 10 s | 30 s |
+/// | the default of [`ttl_max`](crate::AgentBuilder::ttl_max) | 10 s | 10 s | 30 s |
 ///
 /// These are the shortest times. Over slow links and with slow disks, the agents add what they measure. They shorten
 /// the times again when the fault has ended.
@@ -56,14 +56,9 @@ pub struct Timing {
     /// Hazard: if the real drift is larger, two agents can hold the same name, and only fencing tokens
     /// protect your data.
     pub clock_drift_max: Drift,
-    /// The longest ttl of a lease while most voters have no data directories. Default 10 s.
-    ///
-    /// A new cluster can't know whether it follows another one, which was in memory or lost its data directories. So it
-    /// grants nothing for this time, in which older leases end. The first `start` of a cluster therefore takes this long.
-    ///
-    /// Hazard: if you make it shorter, first let the leases of the old cluster end. Otherwise two agents can hold the
-    /// same name.
-    pub memory_ttl_max: Duration,
+    /// The default of `ttl_max`, which belongs to the profile. It is public so that `..Timing::default()` compiles.
+    #[doc(hidden)]
+    pub ttl_max_default: Duration,
 }
 
 impl Default for Timing {
@@ -74,7 +69,7 @@ impl Default for Timing {
             election_timeout_max: Duration::from_millis(550),
             ttl: Duration::from_secs(10),
             clock_drift_max: ONE_PERCENT,
-            memory_ttl_max: Duration::from_secs(10),
+            ttl_max_default: Duration::from_secs(10),
         }
     }
 }
@@ -107,7 +102,7 @@ impl Timing {
             election_timeout_min: Duration::from_millis(2_500),
             election_timeout_max: Duration::from_secs(3),
             ttl: Duration::from_secs(30),
-            memory_ttl_max: Duration::from_secs(30),
+            ttl_max_default: Duration::from_secs(30),
             ..Self::default()
         }
     }
@@ -145,7 +140,6 @@ impl Timing {
             ("election_timeout_min", self.election_timeout_min),
             ("election_timeout_max", self.election_timeout_max),
             ("ttl", self.ttl),
-            ("memory_ttl_max", self.memory_ttl_max),
         ];
         for (setting, value) in settings {
             if !value.subsec_nanos().is_multiple_of(1_000_000) || value > TTL_MAX {

@@ -69,10 +69,9 @@ impl AgentBuilder {
         for (name, set) in numbers {
             builder = variables.parse(name, parse_count).into_iter().fold(builder, set);
         }
-        let durations: [(_, Setter<Duration>); 5] = [
+        let durations: [(_, Setter<Duration>); 4] = [
             ("TTL", Self::ttl),
             ("TTL_MAX", Self::ttl_max),
-            ("MEMORY_TTL_MAX", Self::memory_ttl_max),
             ("DEAD_AFTER", Self::dead_after),
             ("FORGET_AFTER", Self::forget_after),
         ];
@@ -102,6 +101,16 @@ impl AgentBuilder {
         if variables.is_set("PERMISSIONS") {
             let detail = "only the program `leasehold` reads that file; unset it, and give the permissions to the builder";
             variables.refuse("PERMISSIONS", detail);
+        }
+        // Without it, the cluster would wait less long than its leases last.
+        if variables.is_set("MEMORY_TTL_MAX") {
+            variables.refuse(
+                "MEMORY_TTL_MAX",
+                "this setting is gone; give its value to LEASEHOLD_TTL_MAX (--ttl-max)",
+            );
+        }
+        if variables.is_on("DANGER_HOLDERS_GONE") {
+            builder = builder.danger_holders_gone();
         }
         if variables.is_on("DANGER_FIXED_MEMBERSHIP") {
             builder = builder.danger_fixed_membership();

@@ -23,6 +23,7 @@ pub(super) const SETTINGS: &[&str] = &[
     "CONFIG",
     "CONNECT",
     "DANGER_FIXED_MEMBERSHIP",
+    "DANGER_HOLDERS_GONE",
     "DANGER_OPEN_READS",
     "DANGER_PLAINTEXT",
     "DATA_DIR",

@@ -129,8 +129,9 @@ pub struct HttpListener {
 impl HttpListener {
     pub(super) async fn open(api: HttpApi, address: &str) -> Result<Self, HttpError> {
         let failed = |source| HttpError::Bind { address: address.to_owned(), source };
-        let listener =
-            TcpListener::bind(crate::config::without_missing_ipv6(address)).await.map_err(failed)?;
+        let hosts =
+            tokio::net::lookup_host(crate::config::without_missing_ipv6(address)).await.map_err(failed)?;
+        let listener = crate::transport::listen(&Vec::from_iter(hosts)).map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
         crate::transport::limit_packet_size(&listener, address.ip());
         let mut security = api.agent.security().clone();

@@ -29,14 +29,14 @@
 //! | the user has | directory |
 //! | --- | --- |
 //! | a home directory that belongs to them | `~/.local/state/leasehold/MACHINE`; `MACHINE` is the content of `/etc/machine-id`, or else begins with `host-` |
-//! | none | `/var/tmp/leasehold-UID` |
+//! | none | none: the connection fails unless `LEASEHOLD_LOCAL_DIR` or [`Local::directory`] names one |
 //!
 //! On Linux without that file, each host name has its own cluster. A Mac keeps one cluster when its host name changes: the link
 //! `machine-UUID` leads to its directory. If releases up to 0.1.4 have left several directories, it continues the one with the
 //! largest tokens, as soon as no other is in use. In a home on the network, it continues only the directory of its present host name.
 //!
 //! The home directory comes from the user database. `HOME`, `TMPDIR` and `XDG_*` don't count, so cron, a login shell and an MCP
-//! client find the same cluster. A container or a sandbox that hides the directory, as systemd's `ProtectHome` and `PrivateTmp` do,
+//! client find the same cluster. A container or a sandbox that hides the directory, as systemd's `ProtectHome` does,
 //! doesn't share the cluster.
 //!
 //! `LEASEHOLD_LOCAL_DIR` or [`Local::directory`] chooses another directory. Use that for tests, and if your home directory isn't
@@ -85,7 +85,7 @@
 //! other users can't connect, and can't pose as the agent. A directory that belongs to another user, or that everybody may write to,
 //! is refused. Root can do everything.
 //!
-//! Other users can get in the way: they can flood the port, create the directory in `/var/tmp` first, or lock a home directory that
+//! Other users can get in the way: they can flood the port, create a named directory first, or lock a home directory that
 //! they may read. Then you get an error, and no second holder.
 
 mod error;

@@ -74,11 +74,14 @@ impl Membership {
     }
 }
 
-/// The result of [`Consensus::ttl_max`] for the membership of one log entry.
-pub(super) struct TtlLimits {
+/// The [`ttl_max_ms`](Member::ttl_max_ms) of the members in one log entry.
+#[derive(Clone, Copy)]
+pub(crate) struct TtlLimits {
     log_id: Option<LogId>,
-    shortest: Option<Duration>,
-    all_have_one: bool,
+    /// Of the members that have one.
+    pub(crate) shortest: Option<Duration>,
+    pub(crate) longest: Option<Duration>,
+    pub(crate) all_have_one: bool,
 }
 
 /// The leader's view of the replication to one member.
@@ -148,23 +151,22 @@ impl Consensus {
         metrics.membership_config.membership().get_joint_config().clone()
     }
 
-    /// The shortest [`ttl_max_ms`](Member::ttl_max_ms) of all members that have one, and whether all have one.
-    pub(crate) fn ttl_max(&self) -> (Option<Duration>, bool) {
+    pub(crate) fn ttl_limits(&self) -> TtlLimits {
         let metrics = self.metrics.borrow_watched();
         let effective = &metrics.membership_config;
 
         // Each acquire asks, so the members are read only once for each membership.
         let mut known = lock(&self.ttl_limits);
         known.take_if(|known| known.log_id != *effective.log_id());
-        let known = known.get_or_insert_with(|| {
+        *known.get_or_insert_with(|| {
             let limits = || effective.membership().nodes().map(|(_, member)| member.ttl_max_ms);
             TtlLimits {
                 log_id: *effective.log_id(),
                 shortest: limits().filter(|ms| *ms > 0).min().map(Duration::from_millis),
+                longest: limits().max().map(Duration::from_millis),
                 all_have_one: limits().all(|ms| ms > 0),
             }
-        });
-        (known.shortest, known.all_have_one)
+        })
     }
 
     /// Whether a majority of the voters has no data directory. Then a restart of all agents can lose the cluster.

@@ -207,6 +207,11 @@ impl Replica {
         self.write().table.raise_version(version);
     }
 
+    /// The membership of the next entry has a member in memory that may vote.
+    pub(crate) fn note_member_in_memory(&self) {
+        self.write().table.note_member_in_memory();
+    }
+
     /// Reports the membership of the next entry to the listener. The caller then [skips](Self::skip) this entry.
     pub(crate) fn notify_membership_change(
         &self,

@@ -203,6 +203,9 @@ impl RaftStateMachine<Types> for StateMachineAdapter {
                 }
                 EntryPayload::Membership(membership) => {
                     self.use_version(common_version(&membership)).await?;
+                    if membership.nodes().any(|(_, member)| member.in_memory && !member.learner_only) {
+                        self.replica.note_member_in_memory();
+                    }
                     let members = membership.nodes().map(|(node, member)| (*node, member.agent.clone()));
                     self.replica.notify_membership_change(
                         index,

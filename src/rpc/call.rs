@@ -202,8 +202,8 @@ impl Call<()> {
         Self::without_reply(Request::RemoveSelf { node })
     }
 
-    pub(crate) fn step_down(node: NodeId, voters_min: usize, start_number: u64) -> Self {
-        Self::without_reply(Request::StepDown { node, voters_min: voters_min as u64, start_number })
+    pub(crate) fn step_down(node: NodeId, departure: u64, start_number: u64) -> Self {
+        Self::without_reply(Request::StepDown { node, departure, start_number })
     }
 
     pub(crate) fn meet(
@@ -214,8 +214,8 @@ impl Call<()> {
         call!(Request::Meet { address, cluster, discover }, Response::Met(introduction) => *introduction)
     }
 
-    pub(crate) fn init() -> Call<InitReply> {
-        call!(Request::Init, Response::Init(reply) => reply)
+    pub(crate) fn init(holders_gone: bool) -> Call<InitReply> {
+        call!(Request::Init { holders_gone }, Response::Init(reply) => reply)
     }
 
     pub(crate) fn older_leases(leases: OlderLeases) -> Self {

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{code, query::call_unless_refused};
 use crate::{
+    codec::Since,
     config::Timing,
     raft::Member,
     transport::{CallError, Method, Transport},
@@ -36,6 +37,12 @@ pub(crate) struct Introduction {
     pub(crate) listed: Option<Vec<String>>,
     /// The cluster that it belongs to, or has promised to join.
     pub(crate) cluster: Option<KnownCluster>,
+    /// The IPv6 addresses in its list that belong to its own machine, beside IPv4 addresses (`transport/dual_stack.rs`).
+    #[serde(with = "Since::<6>")]
+    pub(crate) secondary_hosts: Vec<String>,
+    /// Whether it knows that its cluster has not stood still unnoticed (`agent/fleet/reopening.rs`).
+    #[serde(with = "Since::<6>")]
+    pub(crate) is_continuous: bool,
     /// The answer to [`MEET`] has it beside the introduction. `None` from release 0.1.3 and older ones.
     #[serde(skip)]
     pub(crate) standing: Option<Standing>,

@@ -171,9 +171,9 @@ pub(crate) enum Request {
     RenewInTerm { leases: Vec<LeaseId>, member: NodeId, term: u64 },
     /// Requests that are sent together. Each has its own result. Release 0.1.1 takes them only from members.
     Batch(Vec<BatchedRequest>),
-    /// The sender gives up its vote, for a stop or for standby. In memory it leaves, if `voters_min` is zero. Otherwise it becomes a learner,
-    /// unless fewer voters than these would remain. It has no effect on a later start of the member. Needs the role `member`.
-    StepDown { node: NodeId, voters_min: u64, start_number: u64 },
+    /// The sender gives up its vote, for a stop or for standby. `src/agent/membership/departure_kind.rs` has the
+    /// meanings of `departure`. It has no effect on a later start of the member. Needs the role `member`.
+    StepDown { node: NodeId, departure: u64, start_number: u64 },
     /// Asks any agent who it is, also one that has no cluster, or another one. Needs the role `member`.
     Meet {
         /// The sender's address.
@@ -184,7 +184,11 @@ pub(crate) enum Request {
         discover: Vec<String>,
     },
     /// Tells an agent with discovery to form a cluster now. Needs the role `member`.
-    Init,
+    Init {
+        /// Whether the operator vouches that no lease of an earlier cluster is held, so that the new one needn't wait.
+        #[serde(with = "Since::<6>")]
+        holders_gone: bool,
+    },
     /// Tells any agent of the leases of an older cluster.
     OlderLeases(OlderLeases),
     /// Asks for a page of the waiters, by name and log index. Linearizable. The fields are those of `Leases`.
@@ -261,7 +265,7 @@ impl Request {
             | Self::RenewInTerm { .. }
             | Self::StepDown { .. }
             | Self::Meet { .. }
-            | Self::Init
+            | Self::Init { .. }
             | Self::SetMemoryBudget { .. } => Role::Member,
             Self::Acquire(_)
             | Self::Release { .. }
@@ -341,7 +345,7 @@ impl Request {
             | Self::ReadIndex => true,
             Self::AwaitGrant { .. }
             | Self::Meet { .. }
-            | Self::Init
+            | Self::Init { .. }
             | Self::OlderLeases(_)
             | Self::Holder { .. }
             | Self::Leases { .. }

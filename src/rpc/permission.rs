@@ -100,7 +100,7 @@ impl Request {
             | Self::CheckDirectory(_)
             | Self::StepDown { .. }
             | Self::Meet { .. }
-            | Self::Init
+            | Self::Init { .. }
             | Self::OlderLeases(_)
             | Self::SetMemoryBudget { .. } => None,
         }

@@ -203,6 +203,14 @@ mod switch {
         GrantShortensDeadline,
         /// A revocation or a stop releases a lease that the program still has.
         ReleasedUnderWork,
+        /// Agents that have joined founders in memory get most of the votes.
+        JoinersOutvoteFounders,
+        /// `init` forms a cluster although listed agents are silent.
+        InitIgnoresSilence,
+        /// Founders without data keep their new cluster when the working one calls.
+        NewClusterNeverGivesWay,
+        /// A cluster that has had members in memory reopens at once, with its old tokens.
+        ReopensWithOldTokens,
     }
 
     thread_local! {

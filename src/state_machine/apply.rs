@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 use super::{
     BATCHES_VERSION, Command, EndReason, Entry, Event, FinalState, LeaseLocation, LeaseRecord, LeaseTable,
-    NameState, Outcome, Revocation, TransferTo, Waiter, outcome::CommandError, queue::Ticket,
+    NameState, ORIGIN_VERSION, Outcome, Revocation, TransferTo, Waiter, outcome::CommandError, queue::Ticket,
 };
 use crate::{
     runtime::injected_bug::injected,
@@ -119,8 +119,13 @@ impl LeaseTable {
 
     fn bootstrap(&mut self, ctx: &mut ApplyContext<'_>, tokens_above: Token) -> Outcome {
         if self.last_token.is_some() {
+            if self.version >= ORIGIN_VERSION {
+                self.last_token = self.last_token.max(Some(tokens_above));
+            }
             return Outcome::AlreadyBootstrapped;
         }
+
+        self.origin.has_default_limit = self.version >= ORIGIN_VERSION;
         self.last_token = Some(tokens_above);
         ctx.events.push(Event::Bootstrapped { tokens_above });
         Outcome::Bootstrapped

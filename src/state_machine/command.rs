@@ -5,7 +5,7 @@
 //!
 //! | command | identified by | a late duplicate finds that |
 //! | --- | --- | --- |
-//! | `Bootstrap` | the cluster itself | the cluster is bootstrapped |
+//! | `Bootstrap` | the cluster itself | the tokens are above it already |
 //! | `Acquire` | a lease id that was never used before | the lease id holds, waits or has ended; or `seen` is too old |
 //! | `Release`, `Cancel` | the lease id | the lease id has ended |
 //! | `Expire` | lease id, token, and the term of the proposal | the lease id has ended, or the term is over |
@@ -91,7 +91,8 @@ impl fmt::Display for Entry {
 /// Encoded by position: append variants, never move or remove one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Command {
-    /// The first command of a cluster. An acquire before it is refused, and a second one has no effect.
+    /// The first command of a cluster. An acquire before it is refused. A further one only raises the tokens, from
+    /// [`ORIGIN_VERSION`](super::ORIGIN_VERSION) on.
     Bootstrap {
         /// All tokens of this cluster are larger than this one.
         tokens_above: Token,

@@ -24,6 +24,7 @@ impl LeaseTable {
     pub(crate) fn recovered(mut self, index: u64, tokens_above: Token) -> Self {
         self.applied = self.applied.max(index);
         self.last_token = self.last_token.max(Some(tokens_above));
+        self.origin.has_had_memory = false;
         self.tombstones = Tombstones::with_horizon(self.limits.ended_ids, index);
         self.raise_version(self.version);
         self

@@ -26,7 +26,7 @@
 //!
 //! # How this module supports the guarantees
 //!
-//! ARCHITECTURE.md defines the rules L1 to L11.
+//! ARCHITECTURE.md defines the rules L1 to L12.
 //!
 //! - **L1, one holder.** A name is covered by one exclusive lease, or by several leases that are compatible with each
 //!   other. A lease makes room for an incompatible one only after its holder has stopped using it: after
@@ -71,6 +71,7 @@ mod listings;
 mod memory_budget;
 mod metadata;
 mod name_report;
+mod origin;
 mod outcome;
 mod queries;
 mod queue;
@@ -123,6 +124,7 @@ pub(crate) use self::{
     invariants::Violation,
     listings::LeaseView,
     name_report::{WAITER_METADATA_BYTES_MAX, time_of, unix_ms},
+    origin::{ORIGIN_VERSION, Origin},
     outcome::{CommandError, FinalState, Outcome},
     queries::{ExpiryTarget, LeaseIdState},
     queue::Waiter,
@@ -157,6 +159,7 @@ pub(crate) struct LeaseTable {
     /// The last token that was granted, or the token that `Bootstrap` started with. `None` before
     /// `Bootstrap`.
     last_token: Option<Token>,
+    origin: Origin,
     /// Every name with a plain holder, a lock delay or a plain waiter. A [`TableSnapshot`] shares the values: use
     /// [`Arc::make_mut`] to change one.
     names: BTreeMap<Name, Arc<NameState>>,

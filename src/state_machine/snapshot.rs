@@ -32,8 +32,8 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    BATCHES_VERSION, LeaseLocation, LeaseRecord, LeaseTable, LockDelay, MemoryBudget, NameState, Run,
-    TableLimits, Tombstones, Violation, Waiter,
+    BATCHES_VERSION, LeaseLocation, LeaseRecord, LeaseTable, LockDelay, MemoryBudget, NameState,
+    ORIGIN_VERSION, Origin, Run, TableLimits, Tombstones, Violation, Waiter,
     memory_budget::entry_memory,
     sets::{SetLease, SetWaiter},
     tombstones::{Tombstone, TombstoneList},
@@ -77,6 +77,8 @@ pub(super) struct Header {
     pub(super) version: u8,
     #[serde(with = "Since::<BATCHES_VERSION>")]
     pub(super) horizon_of_retries: u64,
+    #[serde(with = "Since::<ORIGIN_VERSION>")]
+    pub(super) origin: Origin,
 }
 
 /// Why bytes are not the snapshot of a lease table.
@@ -176,6 +178,7 @@ impl LeaseTable {
             memory_budget: self.memory_budget,
             version: self.version,
             horizon_of_retries: self.tombstones.horizon_of_retries(),
+            origin: self.origin,
         };
         TableSnapshot {
             header,
@@ -207,6 +210,7 @@ impl LeaseTable {
             applied: header.applied,
             version: header.version,
             last_token: header.last_token,
+            origin: header.origin,
             tombstones: Tombstones::with_horizon(limits.ended_ids, header.horizon),
             memory_budget: header.memory_budget,
             limits,

@@ -159,7 +159,7 @@ impl TestCluster {
             .founders(addresses)
             .voters_max(addresses.len())
             .data_dir(self.resources.data_dir(index))
-            .memory_ttl_max(Duration::ZERO)
+            .danger_holders_gone()
             .share_runtime(self.shares_runtime)
             .wrap_transport(Arc::new(move |transport| with_network.wrap(transport)))
             .wrap_journal(Arc::new(move |journal| FaultyJournal::wrap(with_disk.clone(), journal)));

@@ -47,7 +47,7 @@ use self::{
     persistent_connection::PersistentConnection,
 };
 #[cfg(feature = "http")]
-pub(crate) use self::{packet_size::limit_packet_size, stream::accept_http};
+pub(crate) use self::{listener::listen, packet_size::limit_packet_size, stream::accept_http};
 use super::{
     ConnectionClass, Handler, HandshakeState, LocalIdentity, Method, Payload, Peer, Security, Transport,
     call::{CallProgress, check_size, complete_call},

@@ -239,7 +239,7 @@ fn refusals_in_a_batch_reach_only_their_own_acquires() {
             }
         }
     };
-    let timing = leasehold::Timing { memory_ttl_max: 20 * S, ..Default::default() };
+    let timing = leasehold::Timing { ttl_max_default: 20 * S, ..Default::default() };
     cluster(3).in_memory().timing(timing).run(script).unwrap();
 }
 

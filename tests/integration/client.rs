@@ -16,7 +16,7 @@ const TCP_TTL: Duration = Duration::from_secs(4);
 
 async fn start_in_process() -> Cluster {
     let mut cluster = Cluster::new_in_process(3).with_ttl(TTL);
-    cluster.timing.memory_ttl_max = Duration::ZERO;
+    cluster.timing.ttl_max_default = Duration::ZERO;
     cluster.start_with(|_, builder| builder.start_within(TIMEOUT)).await
 }
 

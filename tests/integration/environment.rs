@@ -104,7 +104,7 @@ async fn ticket_gives_a_client_its_name_role_and_addresses() {
     let in_file = [&agent[..], &[("TICKET_FILE", &*paths[1]), ("CONNECT", &*address)]].concat();
     let Some(_) = run_with(&[&in_variable, &in_file]) else { return };
     let builder = AgentBuilder::from_env().unwrap().name("b").data_dir(dir.path().join("data"));
-    let agent = builder.memory_ttl_max(Duration::from_millis(1)).start().await.unwrap();
+    let agent = builder.danger_holders_gone().start().await.unwrap();
     let client = ClientBuilder::from_env().unwrap().connect().await.unwrap();
     assert_eq!((client.name().as_str(), client.status().await.unwrap().agent.as_str()), ("monitor", "b"));
     assert!(client.try_acquire("x").await.is_err(), "the secret was used instead of the ticket");
@@ -224,7 +224,7 @@ async fn relative_paths_keep_their_meaning_in_another_working_directory() {
     let missing = tls.reload().unwrap_err().to_string();
     assert!(missing.contains(first.path().file_name().unwrap().to_str().unwrap()), "{missing}");
     let _guard = file_lease.acquire().await.unwrap();
-    let timing = Timing { memory_ttl_max: Duration::ZERO, ..Timing::default() };
+    let timing = Timing { ttl_max_default: Duration::ZERO, ..Timing::default() };
     builder.timing(timing).start().await.unwrap().shutdown().await;
     #[cfg(target_os = "linux")]
     local.connect("a").await.unwrap().close().await;
@@ -250,7 +250,7 @@ async fn files_that_exist_only_in_the_later_working_directory_are_used() {
     assert!(file_lease.acquire().await.is_err());
 
     fs::create_dir("data").unwrap();
-    let timing = Timing { memory_ttl_max: Duration::ZERO, ..Timing::default() };
+    let timing = Timing { ttl_max_default: Duration::ZERO, ..Timing::default() };
     builder.timing(timing).start().await.unwrap().shutdown().await;
     assert!(second.path().join("data/identity").exists());
     assert_eq!(fs::read_dir(&first).unwrap().count(), 0);

@@ -26,7 +26,7 @@ async fn revoke_ends_each_lease_that_it_may_and_lists_the_others() {
         Permissions::default().certificate(Role::Client, "operator".parse().unwrap(), only_db),
         |all, name| all.certificate(Role::Client, name.parse().unwrap(), LeasePermissions::all()),
     );
-    let timing = Timing { ttl: HOUR / 30, memory_ttl_max: Duration::ZERO, ..Timing::default() };
+    let timing = Timing { ttl: HOUR / 30, ttl_max_default: Duration::ZERO, ..Timing::default() };
     let dir = tempfile::tempdir().unwrap();
     let agent = Agent::builder("a").listen(&addresses[0]).founders(&addresses).data_dir(dir.path());
     let agent = agent.timing(timing).secret(secret.clone()).permissions(permissions).start().await.unwrap();

@@ -31,7 +31,6 @@ async fn clusters_of_every_size_grant_long_leases_without_a_wait() {
         assert_eq!(client.holder("a").await.unwrap().unwrap().token, lease.token());
         let status = client.status().await.unwrap();
         assert_eq!(status.members.iter().filter(|member| member.voter).count(), size);
-        assert_eq!(status.timing.memory_ttl_max, Duration::ZERO);
         client.close().await;
         cluster.shutdown().await;
         assert!(lease.check().is_err());

@@ -17,7 +17,7 @@ async fn holder_yields_with_a_permission_for_only_its_names() {
         ..LeasePermissions::default()
     };
     let permissions = Permissions::default().certificate(Role::Client, "writer".parse().unwrap(), only_db);
-    let timing = Timing { ttl: PATIENCE * 2, memory_ttl_max: Duration::ZERO, ..Timing::default() };
+    let timing = Timing { ttl: PATIENCE * 2, ttl_max_default: Duration::ZERO, ..Timing::default() };
     let dir = tempfile::tempdir().unwrap();
     let agent = Agent::builder("a").listen(&addresses[0]).founders(&addresses).data_dir(dir.path());
     let agent = agent.timing(timing).secret(secret.clone()).permissions(permissions).start().await.unwrap();

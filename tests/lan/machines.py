@@ -85,7 +85,7 @@ class Lan:
         wait_for("a waiting agent", lambda: " is ready: waiting" in self.run(machine, "status", "--lan")[2])
 
     def form(self, machine: Machine, agents: list[Process], **variables: str) -> list[dict[str, str]]:
-        self.output(machine, "init", "--lan", **variables)
+        self.output(machine, "init", "--lan", "--holders-gone", **variables)
         return [agent.ready() for agent in agents]
 
     def members(self, machine: Machine, **variables: str) -> list[dict[str, Any]]:

@@ -10,7 +10,7 @@ from pathlib import Path
 from loopback_cluster import LoopbackCluster
 from processes import HOLD, PRINT_TOKEN, TIMEOUT_SECONDS, Process, wait_for
 
-# Longer than the default of `--memory-ttl-max`.
+# Longer than the default of `--ttl-max`.
 TTL_SECONDS = 12
 TTL_MAX = f"{TTL_SECONDS}s"
 FIRST_THREE = slice(0, 3)

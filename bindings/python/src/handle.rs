@@ -320,11 +320,12 @@ impl Handle {
     }
 
     /// Makes an agent form a cluster. Returns its id.
-    fn init(&self, py: Python<'_>) -> PyResult<Call> {
+    fn init(&self, py: Python<'_>, holders_gone: bool) -> PyResult<Call> {
         let connection = self.open_connection(py)?;
         Call::start(py, async move {
             let agent = connection.agent().ok_or_else(|| Failure::rejected("this is no agent".to_owned()))?;
-            agent.init().await.map(|cluster| cluster.to_string()).map_err(Failure::of_init)
+            let formed = if holders_gone { agent.init_holders_gone().await } else { agent.init().await };
+            formed.map(|cluster| cluster.to_string()).map_err(Failure::of_init)
         })
     }
 

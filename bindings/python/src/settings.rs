@@ -168,9 +168,12 @@ pub(crate) fn connect_per_host(py: Python<'_>, name: Option<String>, program: Pa
 
 /// Makes agents form a cluster. Returns its id.
 #[pyfunction]
-pub(crate) fn init_cluster(py: Python<'_>, settings: ClientSettings) -> PyResult<Call> {
+pub(crate) fn init_cluster(py: Python<'_>, settings: ClientSettings, holders_gone: bool) -> PyResult<Call> {
     let builder = settings.builder(py)?;
-    Call::start(py, async move { builder.init().await.map(|id| id.to_string()).map_err(Failure::of_init) })
+    Call::start(py, async move {
+        let formed = if holders_gone { builder.init_holders_gone().await } else { builder.init().await };
+        formed.map(|id| id.to_string()).map_err(Failure::of_init)
+    })
 }
 
 #[derive(FromPyObject)]
@@ -192,7 +195,6 @@ pub(crate) struct AgentSettings {
     profile: Option<String>,
     ttl: Option<f64>,
     ttl_max: Option<f64>,
-    memory_ttl_max: Option<f64>,
     learner_only: Option<bool>,
     zone: Option<String>,
     leave_on_stop: Option<bool>,
@@ -201,6 +203,7 @@ pub(crate) struct AgentSettings {
     dead_after: Option<f64>,
     forget_after: Option<f64>,
     danger_fixed_membership: bool,
+    danger_holders_gone: bool,
     start_within: Option<f64>,
     tls: Option<Certificates>,
     secret: Option<SecretSource>,
@@ -237,7 +240,7 @@ impl AgentSettings {
             .with(self.profile.as_deref().map(timing).transpose()?, AgentBuilder::timing)
             .with(self.ttl.map(duration).transpose()?, AgentBuilder::ttl)
             .with(self.ttl_max.map(duration).transpose()?, AgentBuilder::ttl_max)
-            .with(self.memory_ttl_max.map(duration).transpose()?, AgentBuilder::memory_ttl_max)
+            .with(self.danger_holders_gone.then_some(()), |builder, ()| builder.danger_holders_gone())
             .with(self.learner_only, AgentBuilder::learner_only)
             .with(self.zone, AgentBuilder::zone)
             .with(self.leave_on_stop, AgentBuilder::leave_on_stop)

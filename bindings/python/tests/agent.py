@@ -6,6 +6,6 @@ import sys
 import leasehold
 
 name, listen, founders, data_dir = sys.argv[1:]
-with leasehold.Agent(name, listen=listen, founders=founders, data_dir=data_dir, memory_ttl_max=0.001):
+with leasehold.Agent(name, listen=listen, founders=founders, data_dir=data_dir, danger_holders_gone=True):
     print("ready", flush=True)
     sys.stdin.read()

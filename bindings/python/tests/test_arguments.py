@@ -44,7 +44,7 @@ def test_agent_takes_settings_as_people_write_them(tmp_path: Path, monkeypatch: 
         join="",
         data_dir=Path("~/data"),
         ttl=timedelta(minutes=5),
-        memory_ttl_max=timedelta(milliseconds=1),
+        danger_holders_gone=True,
         start_within=math.inf,
     ) as agent:
         agent.ready(timedelta.max)
@@ -142,3 +142,8 @@ def test_name_of_the_wrong_type_is_a_plain_type_error(agents: Agents, client: Cl
         with pytest.raises(TypeError, match=f" is a str, not {type(wrong).__name__}") as refused:
             call(wrong)
         assert refused.value.__cause__ is None
+
+
+def test_former_limit_is_refused_and_names_its_successor() -> None:
+    with pytest.raises(leasehold.Rejected, match="give its value to ttl_max"):
+        leasehold.Agent("a", listen="127.0.0.1:1", founders="127.0.0.1:1", memory_ttl_max=60)

@@ -280,7 +280,7 @@ def test_lease_is_released_if_its_work_ends_in_time(agents: Agents, other: Clien
 def test_data_directory_stays_locked_while_a_thread_may_work(run: Run, tmp_path: Path) -> None:
     """A successor with that directory would end the lease at once."""
     (address,) = free_addresses(1)
-    settings = {"listen": address, "founders": address, "data_dir": str(tmp_path), "memory_ttl_max": 0.001}
+    settings = {"listen": address, "founders": address, "data_dir": str(tmp_path), "danger_holders_gone": True}
     code = f"""
         works = threading.Event()
         def work():
@@ -410,7 +410,7 @@ def test_process_ends_with_the_cause_although_its_disk_hangs(
     monkeypatch.setenv("SYNC_DELAY_FILE", str(tmp_path / "delay"))
     program = run(f"""
         agent = leasehold.Agent(discover={free_addresses(1)!r}, data_dir={str(tmp_path / "data")!r})
-        agent.init()
+        agent.init(holders_gone=True)
         agent.lock(name).acquire()
         with open({str(tmp_path / "next")!r}, "w") as file:
             file.write("{1000 * LONG}")

@@ -45,12 +45,14 @@ def test_replicas_need_no_name_and_no_address() -> None:
 @pytest.mark.parametrize("caller", ["agent", "operator", "agent in asyncio", "operator in asyncio"])
 def test_init_forms_a_cluster_once(caller: str) -> None:
     addresses, secret = free_addresses(1), Secret.generate()
-    agent = Agent(discover=addresses, secret=secret)
+    # Without `holders_gone`, the first lease would come after ten minutes.
+    agent = Agent(discover=addresses, secret=secret, ttl_max=LONG)
+    operator = {"secret": secret, "connect_within": PATIENCE, "holders_gone": True}
     init = {
-        "agent": agent.init,
-        "operator": lambda: leasehold.init(addresses, secret=secret, connect_within=PATIENCE),
-        "agent in asyncio": lambda: asyncio.run(agent.ainit()),
-        "operator in asyncio": lambda: asyncio.run(leasehold.ainit(addresses, secret=secret, connect_within=PATIENCE)),
+        "agent": lambda: agent.init(holders_gone=True),
+        "operator": lambda: leasehold.init(addresses, **operator),
+        "agent in asyncio": lambda: asyncio.run(agent.ainit(holders_gone=True)),
+        "operator in asyncio": lambda: asyncio.run(leasehold.ainit(addresses, **operator)),
     }[caller]
     wait_until(lambda: "init" in (agent.waiting_for() or ""))
     cluster = init()
@@ -74,10 +76,12 @@ def addresses() -> list[str]:
 @pytest.fixture
 def survivor(addresses: list[str]) -> Iterator[Agent]:
     """One of two agents in a cluster. The third address is free."""
-    with closing(Agent(discover=addresses)) as first, closing(Agent(discover=addresses)) as second:
-        first.init()
-        first.ready(PATIENCE)
-        second.ready(PATIENCE)
+    settings = {"discover": addresses, "ttl_max": LONG}
+    with closing(Agent(**settings)) as first, closing(Agent(**settings)) as second:
+        with closing(Agent(**settings, learner_only=True)) as third:
+            first.init(holders_gone=True)
+            for agent in (first, second, third):
+                agent.ready(PATIENCE)
         yield first
 
 
@@ -87,7 +91,7 @@ def test_process_that_ends_hands_its_vote_over(run: Run, addresses: list[str], s
 import atexit
 atexit.register(os._exit, 7)  # After the package's own function. It leaves no time for work in the background.
 signal.signal(signal.SIGTERM, lambda *_: sys.exit())
-start = lambda: leasehold.Agent("third", discover={addresses!r})
+start = lambda: leasehold.Agent("third", discover={addresses!r}, ttl_max={LONG})
 wait = sys.stdin.read
 {ENDS[end]}
 """, QUIET)
@@ -115,7 +119,7 @@ def test_process_that_ends_at_any_moment_of_its_start_keeps_no_vote(
 
 def test_agent_with_data_leaves_on_stop(tmp_path: Path) -> None:
     first, second = free_addresses(2)
-    fast = {"memory_ttl_max": 0.001}
+    fast = {"danger_holders_gone": True}
     with Agent("a", listen=first, founders=first, data_dir=tmp_path / "a", **fast) as agent:
         with Agent("b", listen=second, join=first, data_dir=tmp_path / "b", leave_on_stop=True, **fast):
             assert len(agent.members()) == 2
@@ -186,7 +190,7 @@ def test_forked_child_does_not_keep_the_default_port(run: Run) -> None:
 def test_cluster_name_keeps_clients_of_another_deployment_out() -> None:
     addresses, secret = free_addresses(1), Secret.generate()
     with closing(Agent(discover=addresses, secret=secret, cluster_name="app")) as agent:
-        agent.init()
+        agent.init(holders_gone=True)
         ticket = secret.ticket("job", agents=addresses, cluster_name="app")
         assert leasehold.Ticket(ticket.reveal()).cluster_name == "app"
         connect([], ticket=ticket).close()
@@ -205,7 +209,7 @@ def test_agent_whose_disk_has_failed_says_so(tmp_path: Path) -> None:
     code = f"""{QUIET}
 import asyncio, resource, leasehold, pytest
 agent = leasehold.Agent(discover={free_addresses(1)!r}, data_dir={str(tmp_path)!r})
-agent.init()
+agent.init(holders_gone=True)
 agent.ready()
 assert agent.stopped(0) is None and agent.stopped(0.05) is None
 resource.setrlimit(resource.RLIMIT_FSIZE, (0, 0))

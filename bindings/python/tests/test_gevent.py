@@ -112,7 +112,7 @@ def test_agent_watch_and_warnings_work_with_greenlets(run: Run, tmp_path: Path) 
             def emit(self, record):
                 warnings.put((record.getMessage(), gevent.get_hub()))
         logging.getLogger("leasehold").addHandler(Handler())
-        settings = dict(listen={address!r}, founders={address!r}, data_dir={str(tmp_path)!r}, memory_ttl_max=0.001)
+        settings = dict(listen={address!r}, founders={address!r}, data_dir={str(tmp_path)!r}, danger_holders_gone=True)
         with leasehold.Agent("a", **settings) as agent:
             changes = agent.watch(name)
             first_change = gevent.spawn(next, changes)

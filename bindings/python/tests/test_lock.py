@@ -173,7 +173,7 @@ def test_job_runs_once_per_period(client: Client, other: Client, name: str) -> N
 
 def test_cluster_in_memory_runs_only_a_job_that_accepts_repeats() -> None:
     [address] = free_addresses(1)
-    with leasehold.Agent(listen=address, founders=[address], ttl=2, memory_ttl_max=2) as agent:
+    with leasehold.Agent(listen=address, founders=[address], ttl=2, ttl_max=2) as agent:
         with pytest.raises(leasehold.Rejected, match=r"data_dir=.*accept_repeats=True"):
             agent.lock("job", once_per=3600).acquire()
         with agent.lock("job", once_per=3600, accept_repeats=True):

@@ -41,7 +41,7 @@ def test_refused_leave_says_that_it_has_ended_the_work_of_another_task(tmp_path)
 
     async def main():
         (address,) = free_addresses(1)
-        async with Agent("a", listen=address, founders=address, data_dir=tmp_path, memory_ttl_max=0.001) as agent:
+        async with Agent("a", listen=address, founders=address, data_dir=tmp_path, danger_holders_gone=True) as agent:
             is_working = asyncio.Event()
             task = asyncio.create_task(work(agent, is_working))
             await is_working.wait()

@@ -9,7 +9,7 @@ from typing import Any
 
 import leasehold
 import pytest
-from conftest import LONG, PATIENCE, QUIET, Program, free_addresses, wait_until
+from conftest import PATIENCE, QUIET, Program, free_addresses, wait_until
 from leasehold import Agent, Peers, Rejected, Secret, Ticket
 
 
@@ -21,7 +21,7 @@ def test_agent_and_client_find_the_cluster_when_their_hints_get_its_address() ->
     ):
         with pytest.raises(leasehold.Unavailable, match="the list of peers is empty"):
             leasehold.connect(cluster_name="chat", peers=hints, connect_within=0.5)
-        cluster = first.init()
+        cluster = first.init(holders_gone=True)
         wait_until(lambda: dead in (second.waiting_for() or ""))
         hints.set([one])
         second.ready(PATIENCE)
@@ -29,7 +29,7 @@ def test_agent_and_client_find_the_cluster_when_their_hints_get_its_address() ->
             leasehold.init(cluster_name="chat", peers=hints, connect_within=PATIENCE)
         with (
             leasehold.connect(cluster_name="chat", peers=hints, connect_within=PATIENCE) as client,
-            client.lock("x", ttl=LONG) as lease,
+            client.lock("x") as lease,
         ):
             assert second.is_current("x", lease.token)
 
@@ -68,7 +68,7 @@ def test_forked_child_has_its_own_copy_of_a_list(run: Callable[..., Program]) ->
     code = f"""
         peers = leasehold.Peers.hints()
         agent = leasehold.Agent(listen={free_addresses(1)[0]!r}, cluster_name="chat", peers=peers)
-        agent.init()
+        agent.init(holders_gone=True)
         peers.set(agent.members()[0].address)
         if os.fork() == 0:
             print(leasehold.connect(cluster_name="chat", peers=peers).lock("child").acquire().owned(), flush=True)

@@ -32,6 +32,7 @@ class Fleet:
         monkeypatch.setenv("LEASEHOLD_SECRET", self.secret.reveal())
         monkeypatch.setenv("LEASEHOLD_DISCOVER", ",".join(self.addresses))
         monkeypatch.setenv("LEASEHOLD_AGENT_NAME", "host")
+        monkeypatch.setenv("LEASEHOLD_TTL_MAX", f"{LONG}s")
 
     def agents(self) -> list[int]:
         """The processes that `per_host` has started for this test."""
@@ -43,12 +44,16 @@ class Fleet:
                     found.append(int(process.name))
         return found
 
-    def init(self) -> str:
-        return leasehold.init(self.addresses[0], secret=self.secret, connect_within=PATIENCE)
+    def init(self) -> None:
+        """Forms a cluster of this host alone. The other addresses must answer meanwhile."""
+        with self.other_host(1, learner_only=True) as one, self.other_host(2, learner_only=True) as two:
+            leasehold.init(self.addresses[0], secret=self.secret, holders_gone=True, connect_within=PATIENCE)
+            one.ready(PATIENCE)
+            two.ready(PATIENCE)
 
-    def other_host(self, number: int) -> closing[Agent]:
-        address = self.addresses[number]
-        return closing(Agent(f"other-{number}", discover=self.addresses, listen=address, secret=self.secret))
+    def other_host(self, number: int, learner_only: bool = False) -> closing[Agent]:
+        settings = {"discover": self.addresses, "secret": self.secret, "ttl_max": LONG, "learner_only": learner_only}
+        return closing(Agent(f"other-{number}", listen=self.addresses[number], **settings))
 
 
 @pytest.fixture

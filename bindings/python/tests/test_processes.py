@@ -176,7 +176,7 @@ def test_forked_child_keeps_no_port_and_no_file_lock(run: Run, tmp_path: Path) -
         address = {free_addresses(1)[0]!r}
         def start():
             return leasehold.Agent("a", listen=address, founders=address, data_dir={str(tmp_path / "data")!r},
-                memory_ttl_max=0.001)
+                danger_holders_gone=True)
         fence = leasehold.Fence({str(tmp_path / "fence")!r})
         agent = start()
         agent.ready()

@@ -20,7 +20,7 @@ def test_secret_and_tickets_protect_a_cluster(tmp_path: Path) -> None:
     file.write_bytes(subprocess.check_output([command_line(), "secret"]))
     secret = Secret.from_file(file)
     assert secret.reveal() == file.read_text().strip()
-    settings = {"listen": address, "founders": address, "data_dir": tmp_path / "data", "memory_ttl_max": 0.001}
+    settings = {"listen": address, "founders": address, "data_dir": tmp_path / "data", "danger_holders_gone": True}
     with Agent("a", **settings, secret_file=file) as agent:
         copy = pickle.loads(pickle.dumps(secret))
         for given in ({"secret": secret.reveal()}, {"secret": copy}, {"secret_file": file}):

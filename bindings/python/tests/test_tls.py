@@ -21,7 +21,7 @@ def test_certificates_protect_a_cluster(tmp_path: Path, monkeypatch: pytest.Monk
         for name in ("a", "backup")
     )
     (address,) = free_addresses(1)
-    settings = {"listen": address, "founders": address, "data_dir": tmp_path / "data", "memory_ttl_max": 0.001}
+    settings = {"listen": address, "founders": address, "data_dir": tmp_path / "data", "danger_holders_gone": True}
     with leasehold.Agent("a", **settings, tls=member, allow_clients="web, backup") as agent:
         with connect(address, tls=client) as connected, connected.lock("orders.db") as lease:
             assert connected.name == "backup"

@@ -196,7 +196,7 @@ def test_only_leases_in_the_way_count(client: Client, other: Client, name: str) 
 
 def test_lease_in_another_cluster_does_not_count(client: Client, name: str, tmp_path: Path) -> None:
     (address,) = free_addresses(1)
-    elsewhere = leasehold.Agent("a", listen=address, founders=address, data_dir=tmp_path, memory_ttl_max=0.001)
+    elsewhere = leasehold.Agent("a", listen=address, founders=address, data_dir=tmp_path, danger_holders_gone=True)
     with elsewhere, ThreadPoolExecutor() as pool:
         with elsewhere.lock(name, ttl=LONG), pool.submit(client.lock(name, ttl=LONG).acquire).result():
             error = timeout_error(client, name)

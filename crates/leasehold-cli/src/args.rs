@@ -64,7 +64,7 @@ pub(crate) enum Command {
     Agent(Box<AgentArgs>),
     /// Let waiting agents form a cluster, once
     #[command(after_help = commands::init::HELP)]
-    Init(QueryArgs),
+    Init(commands::init::InitArgs),
     /// Print a ticket: one string with which a client connects
     #[command(after_help = commands::secret::TICKET_HELP)]
     Ticket(commands::secret::TicketArgs),

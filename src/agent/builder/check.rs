@@ -15,7 +15,7 @@ use crate::{
             shared::SharedBelonging,
         },
         live_state::{LiveState, OwnAddress},
-        membership::planner::MembershipPolicy,
+        membership::{former_limit::FormerLimit, planner::MembershipPolicy},
         own_name::OwnName,
         settings::{AgentSettings, StartMode},
     },
@@ -72,10 +72,9 @@ impl AgentBuilder {
         let address = self.advertise.clone().unwrap_or_else(|| listen.clone());
         self.check_founder_lists(&mut faults);
         let start_mode = self.start_mode(&listen, &address, &mut faults);
-        self.check_membership(&mut faults);
+        self.check_membership(&address, &mut faults);
         let (timing, ttl_max) = self.checked_timing(&mut faults);
         let Some(name) = name.filter(|_| faults.is_empty()) else { return Err(ConfigError { faults }) };
-        let warnings = self.warnings(self.founders.contains(&address));
         let belonging = SharedBelonging::new(self.belonging(&start_mode, &address, timing));
         let has_fixed_list = !self.has_discovery();
         let lan = lan_hints.zip(self.cluster_name.as_deref());
@@ -93,7 +92,6 @@ impl AgentBuilder {
             cluster_name,
             listen,
             start_mode,
-            warnings,
             missing_founders: self.missing_founders,
             learner_only: self.learner_only,
             zone: self.zone,
@@ -113,6 +111,7 @@ impl AgentBuilder {
             leaves_on_stop: self.leaves_on_stop,
             timing,
             ttl_max,
+            holders_gone: self.holders_gone,
             clock: self.clock,
             backends: self.backends.for_one_agent(),
         };
@@ -122,6 +121,7 @@ impl AgentBuilder {
             lan,
             belonging,
             is_standby: false.into(),
+            former_limit: FormerLimit::default(),
             renewer,
             older_leases: OlderLeaseWait::default(),
             seen_token: Arc::default(),
@@ -141,10 +141,16 @@ impl AgentBuilder {
         };
         let rules = Rules {
             list,
-            fixed_addresses: start_mode.addresses().into_iter().filter(|other| other != address).collect(),
+            fixed_addresses: self
+                .founders
+                .iter()
+                .chain(&self.join)
+                .filter(|other| *other != address)
+                .cloned()
+                .collect(),
             founding,
             is_durable: self.backends.is_durable(),
-            is_in_process: self.backends.is_in_process(),
+            skips_bootstrap_wait: self.holders_gone || self.backends.is_in_process(),
             fixed_membership: self.fixed_membership,
             voters_max: self.voters_max,
             timing,
@@ -291,7 +297,10 @@ impl AgentBuilder {
         }
     }
 
-    fn check_membership(&self, faults: &mut Vec<ConfigFault>) {
+    fn check_membership(&self, address: &String, faults: &mut Vec<ConfigFault>) {
+        if self.leaves_on_stop && self.founders.contains(address) {
+            faults.push(ConfigFault::FounderLeaves);
+        }
         if self.expect.is_some() && !self.has_complete_list() {
             let has_hints = !self.peers.is_empty();
             faults.push(if has_hints {
@@ -335,10 +344,9 @@ impl AgentBuilder {
 
     /// The timing, and the longest ttl if there is one.
     fn checked_timing(&self, faults: &mut Vec<ConfigFault>) -> (Timing, Option<Duration>) {
-        let memory_ttl_max = self.memory_ttl_max.unwrap_or(self.timing.memory_ttl_max);
-        let ttl_max = self.ttl_max.or(self.expect.map(|_| memory_ttl_max));
+        let ttl_max = self.ttl_max.or(self.expect.map(|_| self.timing.ttl_max_default));
         let ttl = self.ttl.unwrap_or(self.timing.ttl.min(ttl_max.unwrap_or(Duration::MAX)));
-        let timing = Timing { ttl, memory_ttl_max, ..self.timing };
+        let timing = Timing { ttl, ..self.timing };
         let dead_after = self.dead_after.unwrap_or(DEFAULT_DEAD_AFTER);
         let forget_after = self.forget_after;
         let min = timing.election_timeout_max.saturating_mul(DEAD_AFTER_ELECTION_TIMEOUTS_MIN);
@@ -348,16 +356,19 @@ impl AgentBuilder {
         timing.faults(faults);
         self.backends.quotas.faults(faults);
         let in_memory = !self.backends.is_durable() && !self.backends.is_in_process();
+        if in_memory && self.holders_gone {
+            faults.push(ConfigFault::HoldersGoneInMemory);
+        }
+
+        // An agent that waits for `init` may join a cluster without a limit.
+        let may_be_unlimited = !in_memory || self.has_discovery() && self.founders.is_empty();
         match ttl_max {
             Some(value) if !value.subsec_nanos().is_multiple_of(1_000_000) || value > TTL_MAX => {
                 faults.push(ConfigFault::Duration { setting: "ttl_max", value });
             }
             Some(max) if ttl > max => faults.push(ConfigFault::TtlMax { ttl, max }),
-            None if in_memory
-                && !(self.has_discovery() && self.founders.is_empty())
-                && ttl > memory_ttl_max =>
-            {
-                faults.push(ConfigFault::MemoryTtl { ttl, max: memory_ttl_max });
+            None if !may_be_unlimited && ttl > timing.ttl_max_default => {
+                faults.push(ConfigFault::TtlMax { ttl, max: timing.ttl_max_default });
             }
             _ => {}
         }

@@ -3,6 +3,7 @@
 
 use std::{
     collections::{BTreeSet, VecDeque},
+    io,
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, Ordering},
@@ -19,7 +20,7 @@ use crate::{
         reasons::Failures,
         round::{ListKind, Listing},
     },
-    config::{AddressKind, Peers},
+    config::{AddressKind, Peers, split_address},
     runtime::{self, clock::Clock, injected_bug::injected, lock},
     transport::{Transport, dual_stack},
     types::limits::MEMBERS_MAX,
@@ -67,6 +68,8 @@ pub(crate) struct Resolver {
     has_warned_of_capped_answers: AtomicBool,
     /// The hosts of the last listing.
     last_hosts: Mutex<BTreeSet<String>>,
+    /// The names that had only one kind of addresses in the last listing, and whether that was IPv6.
+    single_kinds: Mutex<Vec<(String, bool)>>,
     /// The addresses of agents that have answered at another listed host, each with that host. The latest comes first. Such an
     /// address is usually a name, which has no host any more when its agent is gone.
     answered_at: Mutex<VecDeque<(String, String)>>,
@@ -137,6 +140,7 @@ impl Resolver {
             secondary_answers: Mutex::default(),
             has_warned_of_capped_answers: AtomicBool::new(false),
             last_hosts: Mutex::default(),
+            single_kinds: Mutex::default(),
             answered_at: Mutex::default(),
             unlisted_caller: Notify::new(),
         }
@@ -154,6 +158,7 @@ impl Resolver {
             names.extend(addresses);
         }
         let answers = join_all(names.iter().map(|name| transport.resolve(name))).await;
+        let mut single_kinds = Vec::new();
         for (name, hosts) in names.iter().zip(answers) {
             let failure = match hosts.map(dual_stack::split) {
                 Ok((hosts, _)) if hosts.is_empty() => "the name has no address".to_owned(),
@@ -161,6 +166,9 @@ impl Resolver {
                     format!("it lists more than {MEMBERS_MAX} agents, which is the maximum")
                 }
                 Ok((hosts, ipv6)) => {
+                    if ipv6.is_empty() && !hosts.contains(name) {
+                        single_kinds.push((name.clone(), hosts.iter().all(|host| dual_stack::is_ipv6(host))));
+                    }
                     answer.extend(hosts);
                     secondary.extend(ipv6.into_iter().take(MEMBERS_MAX - secondary.len()));
                     continue;
@@ -169,6 +177,8 @@ impl Resolver {
             };
             failures.insert(name.clone(), failure);
         }
+        *lock(&self.single_kinds) = single_kinds;
+
         let add = |answers: &Mutex<Answers>, answer| {
             let mut answers = lock(answers);
             if failures.is_empty() {
@@ -187,6 +197,19 @@ impl Resolver {
         let remembered = hosts.iter().filter(|host| answers.is_missing(host)).cloned().collect();
         let secondary = secondary.into_iter().collect();
         Listing { hosts, secondary, remembered, failures, is_capped, list: self.discovery.list_kind(), kind }
+    }
+
+    /// The names in the last listing for which the query for one kind of addresses may have failed, and why.
+    pub(crate) async fn find_failed_queries(&self) -> Failures {
+        let names = lock(&self.single_kinds).clone();
+        let checks = names.into_iter().map(|(name, has_ipv6)| async move {
+            let host = split_address(&name)?.0.to_owned();
+            let checked =
+                runtime::spawn_blocking(move || dual_stack::confirm_single_kind(&host, has_ipv6)).await;
+            let error = checked.unwrap_or_else(|_| Err(io::ErrorKind::Interrupted.into())).err()?;
+            Some((name, error.to_string()))
+        });
+        join_all(checks).await.into_iter().flatten().collect()
     }
 
     fn warn_of_capped_answers(&self, addresses: usize) {

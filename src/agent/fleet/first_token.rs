@@ -22,10 +22,7 @@ use futures_util::future::join_all;
 
 use super::wall_clocks::{self, ClockReport, Comparison};
 use crate::{
-    agent::{
-        forming::{belonging::reasons::Failures, bootstrap::BootstrapPlan},
-        live_state::LiveState,
-    },
+    agent::{forming::belonging::reasons::Failures, live_state::LiveState},
     raft::Member,
     runtime::{
         clock::{self, Clock},
@@ -118,19 +115,20 @@ pub(crate) async fn time_for_plan(
     Ok(start_unix_ms(&reports))
 }
 
-/// Step 2: the token for the bootstrap entry. Cancel-safe.
+/// Step 2: the token for the bootstrap entry. `planned` is the time in the plan; a cluster that reopens has none. Cancel-safe.
 pub(crate) async fn tokens_above(
     transport: &dyn Transport,
     live: &LiveState,
     own: NodeId,
-    plan: &BootstrapPlan,
+    founders: &BTreeMap<NodeId, Member>,
+    planned: Option<u64>,
 ) -> Token {
     let Reports { mut reports, silent, .. } =
-        Reports::collect(transport, &*live.settings.clock, (own, &live.seen_token), &plan.members).await;
+        Reports::collect(transport, &*live.settings.clock, (own, &live.seen_token), founders).await;
     if !silent.is_empty() {
-        reports.push(ClockReport { wall_unix_ms: plan.created_unix_ms, seen_token: None });
+        reports.extend(planned.map(|wall_unix_ms| ClockReport { wall_unix_ms, seen_token: None }));
     }
-    Token::floor_at(start_unix_ms(&reports).max(plan.created_unix_ms))
+    Token::floor_at(start_unix_ms(&reports).max(planned.unwrap_or(0)))
 }
 
 #[cfg(test)]

@@ -75,6 +75,15 @@ fn advise(reason: &WaitFor) -> Advice {
         WaitFor::SilentSuccessor => Advice::passing(
             "waiting for another answer of a cluster that may have replaced the one in this data directory",
         ),
+        WaitFor::AgentsInSettings => Advice::new(
+            "this agent is the only member of its cluster, and waits for the agents in its settings, which may have \
+             another one",
+            text![
+                "start them, or let this agent reach them; if its cluster has rightly shrunk to this agent, replace the \
+                 list by its own address in ",
+                setting("AgentBuilder::founders")
+            ],
+        ),
         WaitFor::ElectionOfListedCluster => Advice::passing("waiting whether another cluster at a listed address elects a leader"),
 
         WaitFor::DurableVoters => Advice::new(
@@ -126,6 +135,13 @@ fn advise(reason: &WaitFor) -> Advice {
         ),
         WaitFor::ClusterOfFounders => Advice::new("waiting for the cluster of the founders", "start them"),
         WaitFor::WholeRound => Advice::passing("asking the remaining agents for a cluster"),
+        WaitFor::WholeAnswer => Advice::new(
+            "waiting for an answer of the name service about both IPv4 and IPv6, because a cluster may run at either",
+            text![
+                "repair the name server, which must also answer when a name has no such record; or list addresses",
+                set_by("AgentBuilder::discover")
+            ],
+        ),
         WaitFor::ListedAgents => Advice::new(
             "waiting for the agents that discovery lists",
             text![
@@ -158,14 +174,6 @@ fn advise(reason: &WaitFor) -> Advice {
             "this agent can't form a cluster",
             "give the command to an agent that may vote, and that discovery lists",
         ),
-        WaitFor::SilentAgents { has_had_cluster: true } => Advice::new(FOR_A_CLUSTER, "start the agents that don't answer"),
-        // A list of ports may have spare ones, which never answer.
-        WaitFor::SilentAgents { has_had_cluster: false } => Advice::new(
-            FOR_A_CLUSTER,
-            "start the agents that don't answer, because they may know a cluster; only if none of them has ever \
-             run, form the first one with `leasehold init`",
-        )
-        .ordinary(),
         WaitFor::ReadyPeers => Advice::new("waiting for other peers", "if this lasts, see their logs"),
 
         WaitFor::MemberToJoin => Advice::new("waiting for a member of the cluster to join", "start one of these agents"),
@@ -466,7 +474,7 @@ impl fmt::Display for Loss {
             }
             Self::GaveWay(working) => write!(
                 f,
-                "the new cluster has granted nothing, and other peers have one that works ({working})"
+                "the new cluster has granted nothing, and other agents have one that works ({working})"
             ),
         }
     }

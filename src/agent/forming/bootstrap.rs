@@ -46,10 +46,9 @@
 //!
 //! A new cluster may follow another one: it was in memory, or its data directories were deleted. Clients may still rely on
 //! its leases. Their last renewal was before a majority ended, so before the founders promised. So the new cluster grants
-//! nothing until `memory_ttl_max`, and the drift of the clocks, has passed since the promise: only then does its leader
-//! propose the bootstrap entry (`src/agent/lessor/leadership.rs`).
-//! With `ttl_max`, it waits for that time instead, and no ttl is longer (`fleet/ttl_limit.rs`). Without it, none is longer in memory.
-//! With data directories a ttl can be, and such a lease is only safe while not all members lose their directories, or if the new
+//! nothing until the longest ttl, and the drift of the clocks, has passed since the promise: only then does its leader
+//! propose the bootstrap entry (`src/agent/lessor/leadership.rs`). A durable cluster may have no limit
+//! (`fleet/ttl_limit.rs`). A longer lease is then only safe while not all members lose their directories, or if the new
 //! cluster is told of it (`fleet/older_leases.rs`).
 //!
 //! # Clusters in memory
@@ -72,17 +71,11 @@
 //! - **There are never two clusters that grant leases.** The new cluster needs the promise of every founder. A founder
 //!   that belongs to a cluster promises nothing. So each founder that promises has forgotten the old cluster, or is a new
 //!   process, and its former self has ended. Then the old cluster has lost all founders, and its majority with
-//!   them (but see the limits). A founder that is only cut off doesn't answer, so the others wait for it.
+//!   them (`membership/planner/founders_majority.rs`). A founder that is only cut off doesn't answer, so the others wait for it.
 //! - **No name has two holders,** because the new cluster waits until the leases of the old one have expired (see above).
 //! - **Tokens increase,** because they start at the time of the bootstrap (`fleet/first_token.rs`).
 //! - **A restarted founder joins a cluster that lives.** Each member says whether it hears a leader. If it does, the
 //!   founder joins. If not, the founder waits until the member hears one again, or has forgotten the cluster.
-//!
-//! # Limits
-//!
-//! If *all* founders lose their data, or all except those that may be missing, they form a new cluster, even if agents
-//! that joined later still run the old one, unless its leader calls one of them in time.
-//! [`AgentBuilder::founders`](crate::AgentBuilder::founders) describes this hazard.
 
 pub(crate) mod agreement;
 

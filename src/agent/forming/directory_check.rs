@@ -41,6 +41,7 @@ use super::{
     belonging::{
         copy_check::{CheckAnswers, Directory},
         reasons::Hindrance,
+        voters::Voters,
     },
     bootstrap::{BootstrapPlan, Bootstrapper, REQUEST_TIMEOUT},
 };
@@ -190,6 +191,9 @@ impl DirectoryCheck {
     }
 
     pub(crate) fn describe(&self, live: &LiveState, bootstrapper: &Bootstrapper) -> Directory {
+        let mut voters = self.journal.members.clone();
+        voters.retain(|node, _| self.journal.voters.contains(node));
+
         Directory {
             path: live.settings.backends.storage_name(),
             node: self.node,
@@ -205,7 +209,7 @@ impl DirectoryCheck {
             } else {
                 live.settings.discovery().is_some() || !self.addresses(live).is_empty()
             },
-            voters: self.journal.voters.clone(),
+            voters: Voters { members: voters, sets: vec![self.journal.voters.clone()] },
         }
     }
 

@@ -5,23 +5,27 @@
 
 mod rounds;
 
-use std::{collections::BTreeMap, convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    convert::Infallible,
+    net::SocketAddr,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use futures_util::future::join_all;
 
 use super::{
     belonging::kinship::{self, COMPLETE_PEERS},
-    bootstrap::{BootstrapRequest, BootstrapResponse, Bootstrapper, agreement::Failure, send_request},
+    bootstrap::{Bootstrapper, agreement::Failure},
 };
 use crate::{
     agent::{fleet::discovery::Resolver, live_state::LiveState, settings::AgentSettings},
     codec,
     lease::{slow_link_allowance, try_call_once},
     raft::{Consensus, Member, Replica},
-    rpc::{
-        Call, Introduction, KnownCluster, MEET, OlderLeases, RequestError, Standing, StartId, call_if_known,
-    },
-    runtime::{self, clock, watch},
+    rpc::{Call, Introduction, KnownCluster, MEET, OlderLeases, Standing, StartId, call_if_known},
+    runtime::{self, clock, lock, watch},
     transport::{Caller, LocalIdentity, Role, Transport},
     types::{ClusterId, NodeId, Token},
 };
@@ -41,6 +45,10 @@ pub(crate) struct Meetings {
     /// It never changes. The transport needs its sender to live.
     _identity: watch::Sender<LocalIdentity>,
     pub(crate) start: StartId,
+    /// See [`Introduction::secondary_hosts`]. The last round has found them.
+    secondary_hosts: Mutex<Vec<String>>,
+    /// See [`Introduction::is_continuous`].
+    pub(crate) is_continuous: watch::Sender<bool>,
 }
 
 impl Meetings {
@@ -61,7 +69,18 @@ impl Meetings {
         });
         let transport = settings.backends.caller(&settings.listen, &settings.timing, identity_changes);
         let start = StartId(runtime::random_u64());
-        Arc::new(Self { settings, live, node_id, bound, bootstrapper, transport, _identity: identity, start })
+        Arc::new(Self {
+            settings,
+            live,
+            node_id,
+            bound,
+            bootstrapper,
+            transport,
+            _identity: identity,
+            start,
+            secondary_hosts: Mutex::default(),
+            is_continuous: watch::channel(false).0,
+        })
     }
 
     /// Describes this agent. `running` is its Raft node and its replica, once they exist.
@@ -95,11 +114,13 @@ impl Meetings {
         Introduction {
             node: self.node_id,
             member: self.live.member(),
-            timing: self.settings.timing,
+            timing: self.live.timing(),
             discover: self.names(),
             expect: discovery.and_then(|discovery| discovery.expect).map(|expect| expect as u64),
             listed,
             cluster,
+            secondary_hosts: lock(&self.secondary_hosts).clone(),
+            is_continuous: *self.is_continuous.borrow(),
             standing: Some(standing),
         }
     }
@@ -172,35 +193,8 @@ impl Meetings {
             return Ok(Introduction { standing, ..introduction });
         }
         let call = Call::meet(self.live.address.get(), cluster, self.names());
-        let answer = match try_call_once(&*self.transport, address, &call, self.answer_time()).await? {
-            Ok(introduction) => Ok(introduction),
-            Err(RequestError::Refused(reason)) => self.meet_older_release(address).await.ok_or(reason),
-            Err(error) => Err(error.to_string()),
-        };
-        answer.map_err(Failure::of_agent)
-    }
-
-    /// Release 0.1.0 says less, but enough to join its cluster.
-    async fn meet_older_release(&self, address: &str) -> Option<Introduction> {
-        let request = BootstrapRequest::Identify;
-        let response =
-            send_request(&*self.transport, (address, None), &request, self.answer_time()).await.ok()?;
-        let (BootstrapResponse::Hello { node, agent, cluster, in_memory, may_forget, .. }, version) =
-            codec::decode_with_version(&response).ok()?
-        else {
-            return None;
-        };
-        Some(Introduction {
-            node,
-            member: Member { agent, addr: address.to_owned(), in_memory, version, ..Member::default() },
-            // The registration compares the real one.
-            timing: self.settings.timing,
-            discover: Vec::new(),
-            expect: None,
-            listed: None,
-            cluster: cluster.map(|id| KnownCluster { id, has_leader: !may_forget, tokens_above: None }),
-            standing: None,
-        })
+        let answer = try_call_once(&*self.transport, address, &call, self.answer_time()).await?;
+        answer.map_err(|error| Failure::of_agent(error.to_string()))
     }
 
     /// The voters of the plan that this agent has promised to join, if any.

@@ -33,7 +33,10 @@ impl ExpiryProposer {
 
     /// Proposes the end of these lease ids, for the term whose deadlines have passed.
     pub(super) async fn propose(self: Arc<Self>, term: u64, targets: Vec<(LeaseId, Option<Token>)>) {
-        let Lessor { consensus, deadlines, .. } = &*self.lessor;
+        let Lessor { consensus, deadlines, reopening, .. } = &*self.lessor;
+        // An expiry grants the name to its first waiter.
+        reopening.wait().await;
+
         let ids: Vec<LeaseId> = targets.iter().map(|(id, _)| *id).collect();
         self.note_expiries(&ids);
         let entry = Entry { wall_unix_ms: clock::wall_unix_ms(), command: Command::Expire { term, targets } };

@@ -1,12 +1,15 @@
 //! Takes this agent out of the membership, or takes its vote when it stops. `manager/stops.rs` has the leader's side.
 //!
-//! With discovery, an agent that is shut down gives up its vote first: always in memory, and with a data directory only
-//! while enough voters remain, and most of them are durable. With a fixed list it keeps its vote, and says goodbye only
-//! if an agent in memory could get that vote.
+//! With discovery, an agent that is shut down gives up its vote first: in memory unless it is a founder, and with a data
+//! directory only while enough voters remain, and most of them are durable. With a fixed list it keeps its vote, and
+//! says goodbye only if an agent in memory could get that vote.
 
 use std::{sync::Arc, time::Duration};
 
-use super::manager::{Handover, MembershipManager, ONLY_GOODBYE};
+use super::{
+    departure_kind::Departure,
+    manager::{Handover, MembershipManager},
+};
 use crate::{
     agent::{
         context::NodeContext,
@@ -74,37 +77,6 @@ pub(crate) async fn run_stop_step<T>(
     }
 }
 
-/// What an agent does about its membership when it is shut down. A stop looks the same for a restart and for good.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Departure {
-    /// The agent leaves, because the settings say so.
-    Leave,
-    /// The agent leaves, because it is in memory, and never returns under its id.
-    ForGood,
-    /// The agent is durable, and gives up its vote unless fewer voters than these would remain. Otherwise, stopping all
-    /// agents in turn would leave all data with the last one.
-    MayReturn { voters_min: usize },
-    /// The agent goes on as a learner. A member that is removed isn't told so, and would take long to find out.
-    #[cfg_attr(
-        not(all(feature = "tls", any(target_os = "linux", target_vendor = "apple"))),
-        expect(dead_code, reason = "only the agent of a host does this")
-    )]
-    Standby,
-}
-
-impl Departure {
-    /// A leader gives its vote to a learner in two changes: it promotes the learner, and steps down when that one leads. The minimum
-    /// must not stop it in between, where the cluster needs both of them.
-    fn allowing_for_successor(self, voters_before: usize, voters_now: usize) -> Self {
-        match self {
-            Self::MayReturn { voters_min } if voters_now.checked_sub(voters_before) == Some(1) => {
-                Self::MayReturn { voters_min: voters_min.min(voters_before) }
-            }
-            other => other,
-        }
-    }
-}
-
 /// Gives up what this node has in the membership, as far as its settings say so, and as far as that is possible in time. A node
 /// that fails to do so looks like one that has crashed. Logs what the stop means for the others.
 pub(crate) async fn depart(
@@ -113,10 +85,9 @@ pub(crate) async fn depart(
     manager: &Arc<MembershipManager>,
     start_number: u64,
 ) {
-    let Some(departure) = context.settings.departure_on_stop() else {
-        // A leader of release 0.1.6 protects the durable majority only if it can tell this stop from a crash.
+    let Some(departure) = context.live.departure_on_stop() else {
         if may_lose_vote_to_memory(context) {
-            say_goodbye(context, router, manager, ONLY_GOODBYE, start_number).await;
+            say_goodbye(context, router, manager, Departure::KeepsVote, start_number).await;
             log_how_to_retire(context);
         }
         return;
@@ -127,12 +98,12 @@ pub(crate) async fn depart(
     }
     match departure {
         Departure::ForGood => log_too_few_replicas(context),
-        Departure::MayReturn { voters_min } => {
-            say_goodbye(context, router, manager, voters_min, start_number).await;
+        Departure::MayReturn { .. } => {
+            say_goodbye(context, router, manager, departure, start_number).await;
             log_how_to_retire(context);
             warn_of_lost_majority(context, router).await;
         }
-        Departure::Leave | Departure::Standby => {}
+        Departure::Leave | Departure::Standby | Departure::KeepsVote => {}
     }
     let NodeContext { settings, node_id, consensus, .. } = context;
     if settings.backends.is_durable() {
@@ -207,7 +178,7 @@ async fn say_goodbye(
     context: &NodeContext,
     router: &Router,
     manager: &Arc<MembershipManager>,
-    voters_min: usize,
+    departure: Departure,
     start_number: u64,
 ) {
     let NodeContext { settings, node_id, consensus, replica, .. } = context;
@@ -219,7 +190,7 @@ async fn say_goodbye(
             && consensus.has_quorum()
             && replica.read().table().version() >= FLEET_VERSION
     };
-    let call = Call::step_down(*node_id, voters_min, start_number);
+    let call = Call::step_down(*node_id, departure.to_wire(), start_number);
     let attempts = async {
         while is_needed() {
             let result = match consensus.leadership().is_leader {
@@ -323,12 +294,10 @@ async fn step_down(
     let silence = consensus.replica_age().min(manager.time_since_leading());
     let is_cluster_gone = silence >= settings.timing.reachable_within() * 2 + commit_delay * ELECTION_COMMITS;
 
-    let voters_min = match departure {
+    match departure {
         // The last leader may have ended before its answer came.
         _ if !votes && is_cluster_gone => return Ok(true),
         Departure::ForGood if waits_for_stopped_durable_voters(consensus) => return Ok(true),
-        Departure::Leave | Departure::ForGood => 0,
-        Departure::Standby => 1,
         Departure::MayReturn { voters_min } => {
             let has_learner = members.values().any(|seat| !seat.is_voter && !seat.member.learner_only);
             let is_at_floor =
@@ -336,22 +305,22 @@ async fn step_down(
             if !is_known || is_at_floor || is_cluster_gone {
                 return Ok(true);
             }
-            voters_min
         }
-    };
+        _ => {}
+    }
+
     if consensus.leadership().is_leader {
-        let is_last = manager.hand_over(voters_min).await? == Handover::KeepsVote;
+        let is_last = manager.hand_over(departure).await? == Handover::KeepsVote;
         if is_last && manager.has_stopping_members() {
             // They are still asking for their answers.
             runtime::sleep(RESPONSE_GRACE).await;
         }
         return Ok(is_last);
     }
-    let call = match departure {
-        Departure::ForGood | Departure::MayReturn { .. } | Departure::Standby if is_known => {
-            Call::step_down(*node_id, voters_min, start_number)
-        }
-        _ => Call::remove_self(*node_id),
+    let call = if is_known && departure != Departure::Leave {
+        Call::step_down(*node_id, departure.to_wire(), start_number)
+    } else {
+        Call::remove_self(*node_id)
     };
     // Short, because this node may become the leader meanwhile.
     call.send(router, settings.timing.election_timeout_max + 2 * consensus.commit_delay().max(commit_delay))

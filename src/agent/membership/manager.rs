@@ -25,13 +25,13 @@ mod view;
 use std::{
     collections::{BTreeMap, BTreeSet},
     future::Future,
-    sync::{Arc, Mutex, atomic::AtomicBool},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use tokio::sync::{Notify, oneshot};
 
-pub(crate) use self::stops::{Handover, ONLY_GOODBYE};
+pub(crate) use self::stops::Handover;
 use self::{
     joins::WaitingJoin,
     outages::{Outages, TakenVotes},
@@ -80,7 +80,6 @@ pub(crate) struct MembershipManager {
     /// When this node last saw that it led a quorum.
     last_led: Mutex<Option<Moment>>,
     profiles: Mutex<BTreeMap<NodeId, AskedProfile>>,
-    has_warned_of_bootstrap: AtomicBool,
     /// The members that were reported as unreachable.
     unreachable: Mutex<BTreeSet<NodeId>>,
     /// The members whose silence deserves a warning.
@@ -98,6 +97,16 @@ pub(crate) struct MembershipManager {
 
 fn refused<T>(detail: impl Into<String>) -> Result<T, RequestError> {
     Err(RequestError::Refused(detail.into()))
+}
+
+/// The refusal of an operator's request that would break `planner/founders_majority.rs`.
+fn refuse_for_founders(view: &MembershipView, node: NodeId, action: &str) -> Result<(), RequestError> {
+    refused(format!(
+        "{} can't {action}: founders in memory must keep most of the votes, or their next start would form a second cluster \
+         beside the other members; to end the cluster, stop the founders; to change its members freely, give all agents \
+         AgentBuilder::discover",
+        user(view.name(node))
+    ))
 }
 
 fn shutting_down() -> RequestError {
@@ -121,7 +130,6 @@ impl MembershipManager {
             taken_votes: Mutex::default(),
             last_led: Mutex::default(),
             profiles: Mutex::default(),
-            has_warned_of_bootstrap: AtomicBool::new(false),
             unreachable: Mutex::default(),
             expected_voters: Mutex::default(),
             unlisted: Mutex::default(),
@@ -170,8 +178,8 @@ impl MembershipManager {
                 self.join(node, member, timing).await?;
             }
             Request::RemoveSelf { node } => self.remove_self(node).await?,
-            Request::StepDown { node, voters_min, start_number } => {
-                self.step_down(node, usize::try_from(voters_min).unwrap_or(usize::MAX), start_number).await?;
+            Request::StepDown { node, departure, start_number } => {
+                self.step_down(node, departure, start_number).await?;
             }
             Request::Promote { node } => self.promote(node).await?,
             Request::Remove { node } => self.remove_unreachable(node).await?,
@@ -200,7 +208,6 @@ impl MembershipManager {
                 continue;
             }
 
-            self.warn_of_bootstrap_in_memory();
             self.find_unlisted().await;
             let result =
                 self.run_change(|manager, view| async move { manager.execute_next(&view).await }).await;
@@ -302,6 +309,11 @@ impl MembershipManager {
     async fn execute(&self, view: &MembershipView, change: MembershipChange) -> Result<(), RequestError> {
         let MembershipChange { promote, demote, remove, reason } = change;
         if !promote.is_empty() || !demote.is_empty() {
+            if !self.knows_founders(view) {
+                return Err(RequestError::Unavailable(
+                    "the leader has not asked all voters for their settings yet".into(),
+                ));
+            }
             self.confirm_new_voters(view, &promote, &demote).await?;
         }
         if matches!(reason, ChangeReason::RestoreDurableMajority | ChangeReason::SpreadOverZones) {
@@ -380,8 +392,10 @@ impl MembershipManager {
             return Ok(());
         }
 
-        match view.cluster_view(self).removal_of(node, self.settings.voters_min()) {
+        let cluster = view.cluster_view(self);
+        match cluster.removal_of(node, self.settings.voters_min()) {
             Some(change) => self.execute(&view, change).await,
+            None if cluster.is_needed_by_founders(node) => refuse_for_founders(&view, node, "be removed"),
             None => refused(format!(
                 "{} can't be removed now: it is the leader, or the cluster could lose its majority, \
                  because other voters can't be reached; see `members`",
@@ -420,8 +434,12 @@ impl MembershipManager {
                     "the cluster has {voters} voters, and the leader allows {voters_max} (AgentBuilder::voters_max); let one of them leave first"
                 ));
             }
-            match view.cluster_view(&manager).promotion_of(node) {
+            let cluster = view.cluster_view(&manager);
+            match cluster.promotion_of(node) {
                 Some(change) => manager.execute(&view, change).await,
+                None if cluster.breaks_founders_majority(&[node].into(), &BTreeSet::new()) => {
+                    refuse_for_founders(&view, node, "become a voter")
+                }
                 None => refused(format!(
                     "{} can't become a voter yet: it has not caught up or can't be reached, \
                      or a majority of the voters can't be reached",
@@ -439,8 +457,10 @@ impl MembershipManager {
                 return Ok(());
             }
 
-            match view.cluster_view(&manager).add_successor(true) {
+            let cluster = view.cluster_view(&manager);
+            match cluster.add_successor(true) {
                 Some(change) => manager.execute(&view, change).await,
+                None if cluster.is_needed_by_founders(manager.node) => refuse_for_founders(&view, manager.node, "leave"),
                 None => refused(
                     "it is the only voter, and no other member can take over; to end the cluster, stop the agent",
                 ),
@@ -514,19 +534,18 @@ fn not_leader(leadership: &LeaderInfo) -> RequestError {
 }
 
 /// Describes how the timing of an agent differs from the cluster's. `None` if they agree. The ttl may differ, because
-/// each lease has its own.
+/// each lease has its own, and so may the default of its limit (`former_limit.rs`).
 pub(crate) fn timing_difference(agent: &Timing, cluster: &Timing) -> Option<String> {
-    if (Timing { ttl: cluster.ttl, ..*agent }) == *cluster {
+    if (Timing { ttl: cluster.ttl, ttl_max_default: cluster.ttl_max_default, ..*agent }) == *cluster {
         return None;
     }
     let describe = |timing: &Timing| {
         format!(
-            "heartbeat {:?}, election timeout {:?} to {:?}, drift {} ppm, longest ttl in memory {:?}",
+            "heartbeat {:?}, election timeout {:?} to {:?}, drift {} ppm",
             timing.heartbeat,
             timing.election_timeout_min,
             timing.election_timeout_max,
-            timing.clock_drift_max.ppm(),
-            timing.memory_ttl_max
+            timing.clock_drift_max.ppm()
         )
     };
     Some(format!("the cluster has {}; this agent has {}", describe(cluster), describe(agent)))

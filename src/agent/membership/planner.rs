@@ -17,8 +17,9 @@
 //!   agree. That costs nothing if the voter returns. Fewer voters tolerate fewer failures, so shrinking waits until voters are dead.
 //! - **With a fixed list, a silent voter is more likely restarting than asleep.** So a vote moves quickly only from one
 //!   durable agent to another.
-//! - **Durable agents keep their majority** (`planner/durable_majority.rs`), and then **votes spread over zones**
-//!   (`planner/placement.rs`). A durable agent is one with a data directory.
+//! - **Founders in memory keep their majority** (`planner/founders_majority.rs`). Next **durable agents keep theirs**
+//!   (`planner/durable_majority.rs`), and then **votes spread over zones** (`planner/placement.rs`). A durable agent is
+//!   one with a data directory.
 //! - **Lasting faults don't move votes for ever (rule L11).** A voter that answers, however late and also with a hung
 //!   disk, keeps its vote until it is dead. A member *flaps* if it has brief outages again and again
 //!   (`manager/outages.rs`). Learners that don't flap get votes first, and two flapping members don't pass a vote back
@@ -30,6 +31,7 @@
 
 mod departures;
 mod durable_majority;
+mod founders_majority;
 mod placement;
 
 use std::{
@@ -88,8 +90,7 @@ pub(crate) enum MemberKind {
     InMemory,
     /// The member returns with its data directory.
     Durable,
-    /// The agent forms a new cluster with the other founders, if they restart too. Without their votes, this cluster
-    /// would go on beside that one. A member in memory counts as a founder until it has said that it is none.
+    /// The agent forms a new cluster with the other founders, if they restart too.
     FounderInMemory,
 }
 
@@ -164,6 +165,8 @@ pub(crate) enum ChangeReason {
     RemoveDeadVoters,
     /// The cluster has more voters than the policy allows.
     RemoveExtraVoters,
+    /// The founders are in memory, and lack the majority of the votes.
+    RestoreFoundersMajority,
     /// A learner replaces a healthy voter, on the way to a majority of durable voters.
     RestoreDurableMajority,
     /// A learner replaces a healthy voter, or the voters shrink, on the way to a quorum that outlasts each zone.
@@ -187,6 +190,9 @@ impl fmt::Display for ChangeReason {
                 "voters were silent for too long; the others tolerate more failures without them"
             }
             Self::RemoveExtraVoters => "the cluster has more voters than the setting voters_max",
+            Self::RestoreFoundersMajority => {
+                "founders in memory need most of the votes, so that their restart forms no second cluster"
+            }
             Self::RestoreDurableMajority => {
                 "most voters need data directories, so that the cluster survives a power cut"
             }
@@ -220,8 +226,9 @@ impl ClusterView<'_> {
             return None;
         }
 
-        // Replacements come first: they restore the tolerated failures, and keep the number of voters.
-        self.replace_dead_voter()
+        self.restore_founders_majority()
+            // Replacements restore the tolerated failures, and keep the number of voters.
+            .or_else(|| self.replace_dead_voter())
             .or_else(|| self.replace_silent_voter())
             // The voters shrink only if no learner can take a dead voter's place.
             .or_else(|| self.remove_dead_voters())
@@ -339,13 +346,18 @@ impl ClusterView<'_> {
         self.change_with_both_quorums(promote, demote, reason)
     }
 
-    /// The change of voters, if both the old and the new majority are reachable. That is enough for an operator's request.
+    /// The change of voters, if both the old and the new majority are reachable, and founders in memory keep theirs.
+    /// That is enough for an operator's request.
     fn change_with_both_quorums(
         &self,
         promote: BTreeSet<NodeId>,
         demote: BTreeSet<NodeId>,
         reason: ChangeReason,
     ) -> Option<MembershipChange> {
+        if self.breaks_founders_majority(&promote, &demote) {
+            return None;
+        }
+
         // The joint configuration commits nothing without both majorities, and can't be taken back.
         if !self.has_quorum(&self.voters()) || !self.has_quorum(&self.voters_after(&promote, &demote)) {
             return None;

@@ -172,6 +172,13 @@ impl LeaderHandler {
         now: Moment,
         allowed_ttl_ms: &mut Option<u64>,
     ) -> Result<(), RequestError> {
+        // Any command that ends a lease can grant its name to a waiter.
+        let may_grant =
+            || matches!(command, Command::Acquire(_)) || self.replica.read().table().counts().waiters > 0;
+        if let Some(left) = self.lessor.reopening.time_left().filter(|_| may_grant()) {
+            return Err(wait_for_older_leases(left));
+        }
+
         let Command::Acquire(acquire) = command else { return Ok(()) };
         let needed = acquire.version_min();
         if needed > OLDEST_FORMAT_VERSION && self.lessor.cluster_version() < needed {
@@ -187,10 +194,7 @@ impl LeaderHandler {
         self.ttl_limit.check(Duration::from_millis(acquire.ttl_ms))?;
         let left = self.live.older_leases.left(now, &self.replica);
         if !left.is_zero() {
-            return Err(RequestError::Unavailable(Cause::OlderLeases.with(format_args!(
-                "this cluster grants nothing for {:?}, {UNTIL_OLDER_LEASES_END}",
-                round_to_ms(left)
-            ))));
+            return Err(wait_for_older_leases(left));
         }
         *allowed_ttl_ms = Some(acquire.ttl_ms);
         Ok(())
@@ -205,6 +209,11 @@ impl LeaderHandler {
             && self.consensus.common_version() >= EXACT_RUNS_VERSION
             && !self.consensus.has_durable_majority()
     }
+}
+
+fn wait_for_older_leases(left: Duration) -> RequestError {
+    let text = format!("this cluster grants nothing for {:?}, {UNTIL_OLDER_LEASES_END}", round_to_ms(left));
+    RequestError::Unavailable(Cause::OlderLeases.with(text))
 }
 
 /// The message for a request that needs a later format version than the cluster has.

@@ -145,8 +145,8 @@ impl AgentServer {
                 require_member(caller)?;
                 return respond(caller, &Response::Met(Box::new(self.introduce(caller, address, *cluster))));
             }
-            Request::Init => {
-                let reply = Box::pin(self.start.init(timeout.min(REQUEST_TIMEOUT_MAX))).await;
+            Request::Init { holders_gone } => {
+                let reply = Box::pin(self.start.init(*holders_gone, timeout.min(REQUEST_TIMEOUT_MAX))).await;
                 return respond(caller, &reply.map_or_else(Response::Failed, Response::Init));
             }
             Request::OlderLeases(leases) => {

@@ -44,7 +44,9 @@ pub(super) async fn run(
     let plan = bootstrapper.plan();
     // If there was an earlier cluster, it lost its majority before the founders promised this plan.
     let grants_in = plan.as_ref().map_or(Duration::ZERO, |plan| {
-        plan.fleet.as_ref().map_or_else(|| settings.wait_for_older_leases(), |fleet| fleet.grants_in)
+        plan.fleet
+            .as_ref()
+            .map_or_else(|| settings.bootstrap_wait(plan.members.values()), |fleet| fleet.grants_in)
     });
     injected!(NewClusterGrantsAtOnce => let grants_in = Duration::ZERO);
     let older_leases_end = settings.clock.now() + grants_in;

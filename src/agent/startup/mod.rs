@@ -106,7 +106,7 @@ impl StartHandle {
     }
 
     /// Handles an operator's command to form a cluster.
-    pub(super) async fn init(&self, within: Duration) -> Result<InitReply, RequestError> {
+    pub(super) async fn init(&self, holders_gone: bool, within: Duration) -> Result<InitReply, RequestError> {
         let Some(bootstrapper) = self.bootstrapper.upgrade() else {
             return Err(RequestError::Unavailable("the agent is not running".into()));
         };
@@ -120,7 +120,7 @@ impl StartHandle {
             )),
             None => {
                 drop(bootstrapper);
-                self.init_requests.request(within).await
+                self.init_requests.request(holders_gone, within).await
             }
         }
     }

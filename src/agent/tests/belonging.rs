@@ -25,7 +25,7 @@ use crate::{
     config::Timing,
     raft::Member,
     rpc::{Introduction, KnownCluster, Standing},
-    types::{ClusterId, ClusterName, Moment, NodeId, Token},
+    types::{ClusterId, ClusterName, Moment, NodeId, Token, map_of},
 };
 
 const LONG: Duration = Duration::from_secs(60);
@@ -76,6 +76,8 @@ impl Scene {
             Introduction {
                 node: NodeId::from_bits(host.into()),
                 member: member(host),
+                secondary_hosts: Vec::new(),
+                is_continuous: false,
                 timing: Timing::default(),
                 discover: discover.into_iter().map(String::from).collect(),
                 expect: Some(3),
@@ -108,6 +110,7 @@ impl Scene {
             steady_for: LONG,
             survived: None,
             founding: Founding::WithoutFounders,
+            silent_in_settings: Default::default(),
             caller: None,
         }
     }
@@ -141,6 +144,15 @@ impl Scene {
     }
 }
 
+pub(super) fn voters_abc() -> Voters {
+    let members = map_of(
+        "abc"
+            .chars()
+            .map(|host| (NodeId::from_bits(host.into()), Member { in_memory: false, ..member(host) })),
+    );
+    Voters { sets: vec![members.keys().copied().collect()], members }
+}
+
 /// The start of a member whose data directory has the voters `a`, `b` and `c`.
 pub(super) fn opened(host: char, stored: Option<OwnCluster>) -> Event {
     let node = |host: char| NodeId::from_bits(host.into());
@@ -150,7 +162,7 @@ pub(super) fn opened(host: char, stored: Option<OwnCluster>) -> Event {
         has_started: true,
         has_log: true,
         has_others: true,
-        voters: "abc".chars().map(node).collect(),
+        voters: voters_abc(),
         ..Directory::default()
     };
     Event::Opened {
@@ -254,10 +266,17 @@ fn newcomer_joins_its_own_fleet_and_forms_only_with_all_listed_hosts() {
 }
 
 #[test]
-fn command_forms_a_cluster_without_silent_hosts_and_strangers() {
-    for (words, expected) in [("", "form 1 of 1"), ("k k - s2 s", "form 3 of 3"), ("k k1", "join 1")] {
+fn command_needs_no_number_of_agents_but_the_answer_of_each() {
+    for (words, expected) in [
+        ("", "form 1 of 1"),
+        ("k k", "form 3 of 3"),
+        ("k k -", "d: silent"),
+        ("k k s2", "another fleet"),
+        ("k k1", "join 1"),
+    ] {
         let scene = Scene::drawn(words);
-        assert_eq!(step(Newcomer { is_commanded: true, ..scene.newcomer() }), expected, "{words}");
+        let found = step(Newcomer { is_commanded: true, ..scene.newcomer() });
+        assert!(found.contains(expected), "{words}: {found}");
     }
 }
 

@@ -132,7 +132,7 @@ impl Script {
         self.start(host, Founding::AsFounder);
         self.meet(host, "", "Agree");
         self.expect(host, Event::Promised { is_of_founders: true }, "Agree");
-        self.expect(host, Event::Agreed { are_all_in_memory: true, has_older_release: false }, "proceed");
+        self.expect(host, Event::Agreed, "proceed");
         self.expect(host, Event::Running(id), "Meet");
         let peer = self.peer(host);
         peer.cluster = Some(OwnCluster { id, last_token: None });
@@ -152,6 +152,8 @@ impl Script {
         Introduction {
             node: node(host),
             member: member(host),
+            secondary_hosts: Vec::new(),
+            is_continuous: false,
             timing: Timing::default(),
             discover: vec!["cluster-name=chat".to_owned()],
             expect: None,
@@ -189,7 +191,7 @@ impl Script {
             has_commands: last_token.is_some(),
             last_token,
             seen_token,
-            voters: "abc".chars().map(node).collect(),
+            voters: super::belonging::voters_abc(),
             members: Vec::new(),
         };
         let meeting = Meeting { own: self.introduction(host), round, is_commanded, node };
@@ -405,7 +407,7 @@ fn one_of_several_agents_with_a_command_forms_the_cluster() {
         script.meet('a', "bc", "another agent that forms");
         script.meet('b', "ac", "another agent that forms");
         "abc".chars().for_each(|host| script.command(host));
-        script.meet('a', "bc", "Form {");
+        script.meet('a', "bc", "Form(");
         script.meet('b', "ac", "another agent that forms");
         // An agent that has stepped back must announce itself again.
         script.meet('c', "", "another agent that forms");

@@ -19,6 +19,8 @@ fn agent(has_leader: Option<bool>) -> Introduction {
     Introduction {
         node: NodeId::default(),
         member: Member::default(),
+        secondary_hosts: Vec::new(),
+        is_continuous: false,
         timing: Timing::default(),
         discover: Vec::new(),
         expect: Some(3),

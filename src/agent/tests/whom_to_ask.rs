@@ -105,6 +105,8 @@ impl Fleet {
         Ok(Introduction {
             node: NodeId::from_bits(1 + number),
             member: Member { agent: host(number), addr: host(number), ..Member::default() },
+            secondary_hosts: Vec::new(),
+            is_continuous: false,
             timing: Timing::default(),
             discover: vec!["cluster-name=shop".to_owned()],
             expect: if self.list == ListKind::Complete { Some(3) } else { None },
@@ -187,7 +189,7 @@ impl Fleet {
             for number in self.members..SIZE {
                 if self.peers.get(&number).is_some_and(|peer| peer.cluster.is_none()) {
                     let outcome = self.round(number);
-                    if outcome.actions.contains("Form {") {
+                    if outcome.actions.contains("Form(") {
                         return Some((number, outcome.asked.len()));
                     }
                 }
@@ -332,7 +334,7 @@ fn relays_wait_only_while_many_hosts_are_due_and_no_decision_can_leave_one_out()
     assert!(!is_patient(ListKind::Hints, 0, 50, |_| {}), "a silent hint doesn't prevent a cluster");
     assert!(!is_patient(ListKind::Complete, 0, 50, |it| it.has_cluster = true), "it may reopen its cluster");
     let add_secondary_host = |it: &mut Situation| it.listing.secondary = hosts([SIZE]);
-    assert!(!is_patient(ListKind::Complete, 0, 50, add_secondary_host), "that host may stay silent");
+    assert!(is_patient(ListKind::Complete, 0, 50, add_secondary_host), "that host must answer, too");
 }
 
 #[test]

@@ -13,6 +13,7 @@
 //! | [`l9`] | everything acknowledged is in the log, and every running agent has it in the end |
 //! | [`l10`] | holders get one reason for a loss, and it is true; watchers get every change in order |
 //! | [`l11`] | while faults last and a majority works, leases stay, names are granted, and the leader stays |
+//! | [`l12`] | no cluster makes its first grant while an earlier one runs, or has a valid lease |
 //! | [`once_per_period`] | after a successful run of a job, no other one starts in the same period |
 //! | [`fence`] | the tokens of admitted writes never decrease |
 //! | [`members`] | the membership changes one step at a time and recovers, and no empty disk gets an old id |
@@ -35,6 +36,7 @@ mod progress;
 mod queues;
 mod replicas;
 mod set_coverage;
+mod succession;
 mod takeover;
 mod tokens;
 mod watches;
@@ -56,6 +58,7 @@ pub use self::{
     progress::l11,
     replicas::{l8, l9},
     set_coverage::SET_COVERAGE_GOALS,
+    succession::l12,
     tokens::{fence, l2},
 };
 use super::history::History;
@@ -66,7 +69,7 @@ pub use crate::interface::aliases::chaos_check::*;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Violation {
-    /// The [rule](crate::chaos::check): `L1` to `L11`, `fence`, `members`, `period`, or a check that was added to the run.
+    /// The [rule](crate::chaos::check): `L1` to `L12`, `fence`, `members`, `period`, or a check that was added to the run.
     pub rule: &'static str,
     /// The time.
     pub at: Duration,
@@ -89,14 +92,14 @@ impl fmt::Display for Violation {
 /// A checker.
 pub type Checker = fn(&History) -> Vec<Violation>;
 
-/// The checkers of release 0.1.0. The length is a part of the type, so [`l11`] is only in [`all`].
+/// The checkers of release 0.1.0. The length is a part of the type, so [`l11`] and [`l12`] are only in [`all`].
 pub const ALL: [Checker; 13] = [l1, l2, l3, l4, l5, l6, l7, l8, l9, l10, once_per_period, fence, members];
 
 /// The violations that all checkers find, sorted by time.
 #[must_use]
 pub fn all(history: &History) -> Vec<Violation> {
     let mut found: Vec<Violation> =
-        ALL.into_iter().chain([l11 as Checker]).flat_map(|check| check(history)).collect();
+        ALL.into_iter().chain([l11 as Checker, l12]).flat_map(|check| check(history)).collect();
     found.sort_by_key(|violation| violation.at);
     found
 }

@@ -61,7 +61,7 @@ impl Backend for SimBackend {
         new_node_id: NodeId,
         renews_unused: bool,
     ) -> Result<Storage, StorageError> {
-        if self.in_memory || renews_unused && !self.disk.is_of_a_cluster() {
+        if self.in_memory || renews_unused && self.disk.cluster().is_none() {
             self.disk.wipe();
         }
         let (journal, recovered) = SimJournal::open(&self.disk)?;
@@ -122,6 +122,7 @@ pub(super) struct ApplyRecorder {
     pub(super) agent: usize,
     /// How often the agent was started, this time included.
     pub(super) incarnation: u32,
+    pub(super) disk: SimDisk,
     pub(super) tracer: Tracer,
     pub(super) recorder: Recorder,
 }
@@ -138,6 +139,9 @@ impl ApplyListener for ApplyRecorder {
             events,
             table,
         );
+        if let Some(cluster) = self.disk.cluster() {
+            self.recorder.record_in_cluster(agent, cluster, index, events);
+        }
         for change in changes {
             self.tracer.note(TraceEvent::Lease { agent, index, change });
         }

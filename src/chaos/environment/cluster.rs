@@ -297,7 +297,7 @@ impl SimCluster {
     /// The number of other founders whose disks belong to a cluster.
     pub(crate) fn other_founders_with_data(&self, agent: usize) -> usize {
         let founders = self.0.disks.iter().take(self.founders()).enumerate();
-        founders.filter(|(other, disk)| *other != agent && disk.is_of_a_cluster()).count()
+        founders.filter(|(other, disk)| *other != agent && disk.cluster().is_some()).count()
     }
 
     /// The agent, if it is ready.

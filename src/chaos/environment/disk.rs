@@ -45,7 +45,7 @@ use crate::{
         FileId, IdentityFile, IdentityStore, JournalState, LastStart, StorageError, StoredIdentity,
         closed_error,
     },
-    types::{AgentName, NodeId},
+    types::{AgentName, ClusterId, NodeId},
 };
 
 /// How long a disk takes. Each time is random between its two bounds.
@@ -361,9 +361,9 @@ impl SimDisk {
         self.state().identity.as_ref().map(|identity| identity.content.identity.node_id)
     }
 
-    /// Whether the data on the disk belongs to a cluster.
-    pub(crate) fn is_of_a_cluster(&self) -> bool {
-        self.state().identity.as_ref().is_some_and(|file| file.content.identity.cluster_id.is_some())
+    /// The cluster to which the data on the disk belongs.
+    pub(crate) fn cluster(&self) -> Option<ClusterId> {
+        self.state().identity.as_ref()?.content.identity.cluster_id
     }
 
     fn path(&self, what: &str) -> PathBuf {

@@ -124,7 +124,7 @@ impl Dns {
             .collect();
         let running: Vec<&Record> = records().filter(|record| record.until.is_none()).collect();
         if !conditions.hides_members && !listed.is_empty() {
-            let members = running.iter().filter(|record| record.disk.is_of_a_cluster());
+            let members = running.iter().filter(|record| record.disk.cluster().is_some());
             listed.extend(members.map(|record| &record.address));
             let own = running.iter().position(|own| own.agent == asker && listed.contains(&own.address));
             listed.extend(running.iter().take(own.unwrap_or(0)).map(|record| &record.address));

@@ -81,7 +81,7 @@ impl FailoverClient {
     /// too rare to meet such a cluster before its first grant. Runs until it is dropped.
     async fn watch_over_long_leases(&self, renewer: &Renewer) {
         loop {
-            let wait = self.timing().memory_ttl_max;
+            let wait = self.timing().ttl_max_default;
             runtime::sleep((wait / LOOKS_PER_WAIT).max(FOLLOW_PAUSE)).await;
             if !wait.is_zero() && renewer.longest_ttl() > wait && renewer.has_entries() {
                 let _ = Call::applied_index().send(self, FOLLOW_PAUSE).await;

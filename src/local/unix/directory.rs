@@ -34,7 +34,7 @@ use crate::{Secret, local::LocalError, runtime, types::ClusterId};
 
 /// The directories of a user's machines, below the home directory. Several machines may share that.
 const IN_HOME: &str = ".local/state/leasehold";
-/// The place of the directory if the user has no home directory.
+/// Where release 0.1.8 had the directory of a user without a home directory.
 const WITHOUT_HOME: &str = "/var/tmp";
 const COMMANDS_MARK: &str = "commands";
 pub(super) const DATA: &str = "data";
@@ -91,6 +91,21 @@ fn home_of(uid: Uid) -> io::Result<Option<PathBuf>> {
     }
 }
 
+/// No other place will do: a unit with `PrivateTmp` and a job of cron would each have a cluster of their own in `/var/tmp`.
+fn missing_home(uid: Uid) -> LocalError {
+    let old = Path::new(WITHOUT_HOME).join(format!("leasehold-{uid}"));
+    let mut detail = format!(
+        "user {uid} has no home directory of their own; give all programs of this user one directory in LEASEHOLD_LOCAL_DIR"
+    );
+    if old.exists() {
+        detail += &format!(
+            "; to keep the tokens and the last runs of jobs, name {}, or move it there",
+            old.display()
+        );
+    }
+    fault(Path::new("~"), detail)
+}
+
 impl Directory {
     /// Creates this directory or that of the user, and checks that no other user can use it.
     pub(super) async fn prepare(path: Option<PathBuf>) -> Result<Self, LocalError> {
@@ -111,7 +126,7 @@ impl Directory {
                     .and_then(|()| machine::directory_in(&parent))
                     .map_err(|error| fault(&parent, error))?
             }
-            (None, Ok(None)) => Path::new(WITHOUT_HOME).join(format!("leasehold-{uid}")),
+            (None, Ok(None)) => return Err(missing_home(uid)),
             (None, Err(error)) => {
                 return Err(fault(
                     Path::new("~"),

@@ -70,7 +70,7 @@ impl Server {
             .data_dir(directory.data_dir())
             // A restarted agent is silent for an election timeout.
             .timing(Timing::fast_lan())
-            .memory_ttl_max(Duration::ZERO)
+            .danger_holders_gone()
             .secret(secret.clone());
 
         let started = match cleaners::prepare_start(directory) {

@@ -240,13 +240,13 @@ fn encoding_of_requests_matches_golden_files() {
             BatchedRequest::Acquire(acquire()),
             BatchedRequest::Release { lease_id: id(0x22), exit_code: Some(-1) },
         ]),
-        Request::StepDown { node: owner().node, voters_min: 3, start_number: LARGE },
+        Request::StepDown { node: owner().node, departure: 3, start_number: LARGE },
         Request::Meet {
             address: "10.0.0.1:7100".to_owned(),
             cluster: Some(crate::types::ClusterId::from_bits(7)),
             discover: vec!["app:7100".to_owned()],
         },
-        Request::Init,
+        Request::Init { holders_gone: true },
         Request::OlderLeases(crate::rpc::OlderLeases {
             cluster: crate::types::ClusterId::from_bits(7),
             ttl: Duration::from_secs(60),
@@ -285,7 +285,7 @@ fn encoding_of_requests_matches_golden_files() {
         Request::Batch(_) => "batch",
         Request::StepDown { .. } => "step_down",
         Request::Meet { .. } => "meet",
-        Request::Init => "init",
+        Request::Init { .. } => "init",
         Request::Waiters { .. } => "waiters",
         Request::OlderLeases(_) => "older_leases",
     });
@@ -345,6 +345,8 @@ fn encoding_of_responses_matches_golden_files() {
                 ..Default::default()
             },
             timing: Timing::wan(),
+            secondary_hosts: vec!["[fd00::1]:7100".to_owned()],
+            is_continuous: true,
             discover: vec!["app:7100".to_owned()],
             expect: Some(3),
             standing: None,

@@ -46,7 +46,7 @@ pub(super) fn report() -> StatusReport {
             election_timeout_max: Duration::new(1 << 33, 3),
             ttl: Duration::new(1 << 33, 4),
             clock_drift_max: crate::types::Drift::from_ppm(999_999).unwrap(),
-            memory_ttl_max: Duration::new(1 << 33, 5),
+            ttl_max_default: Duration::new(1 << 33, 5),
         },
     }
 }

@@ -488,6 +488,7 @@ fn forge(change: impl Fn(&mut ForgedSnapshot)) -> SnapshotError {
     let table = table();
     let header = Header {
         horizon_of_retries: 0,
+        origin: Origin::default(),
         applied: table.applied,
         last_token: table.last_token,
         horizon: table.horizon(),

@@ -1,4 +1,4 @@
-//! Opens the port of an agent.
+//! Opens the ports of an agent.
 
 use std::{io, net::SocketAddr};
 
@@ -11,7 +11,7 @@ use tokio::net::TcpListener;
 const BACKLOG: u32 = 65_535;
 
 /// Listens on the first of these addresses that can be bound. The error is that of the last one.
-pub(super) fn listen(addresses: &[SocketAddr]) -> io::Result<TcpListener> {
+pub(crate) fn listen(addresses: &[SocketAddr]) -> io::Result<TcpListener> {
     let none = Err(io::ErrorKind::AddrNotAvailable.into());
     addresses.iter().fold(none, |earlier, address| earlier.or_else(|_| listen_on(*address)))
 }
@@ -21,6 +21,10 @@ fn listen_on(address: SocketAddr) -> io::Result<TcpListener> {
     // A restarted agent gets its port back at once. On Windows, this would let other programs take the port.
     #[cfg(not(windows))]
     socket.set_reuseaddr(true)?;
+    // `[::]` means all interfaces, whatever the system's default is. A system that can't do that accepts only IPv6.
+    if address.is_ipv6() {
+        let _ = socket2::SockRef::from(&socket).set_only_v6(false);
+    }
     socket.bind(address)?;
     socket.listen(BACKLOG)
 }

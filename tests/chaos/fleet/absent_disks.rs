@@ -87,7 +87,7 @@ fn agents_in_memory_follow_founders_that_have_bootstrapped_with_empty_directorie
     for with_founders in [0..6, DURABLE] {
         tell(Storage::Disks, async |fleet| {
             for agent in 0..6 {
-                fleet.configure(agent, |builder| builder.ttl_max(TTL_MAX).memory_ttl_max(TTL_MAX));
+                fleet.configure(agent, |builder| builder.ttl_max(TTL_MAX));
             }
             with_founders.clone().for_each(|agent| fleet.set_founders(agent, DURABLE));
             let cluster = start_both_kinds(fleet).await;

@@ -58,7 +58,7 @@ fn new_agents_wait_for_a_cluster_that_they_cannot_reach() {
 }
 
 #[test]
-fn without_expect_only_init_forms_a_cluster_and_it_grants_at_once() {
+fn without_expect_only_init_forms_a_cluster_and_it_waits_unless_the_holders_are_gone() {
     tell(Storage::Disks, async |fleet| {
         for agent in 0..3 {
             fleet.set_discovery(agent, None);
@@ -67,9 +67,11 @@ fn without_expect_only_init_forms_a_cluster_and_it_grants_at_once() {
         fleet.start(0..3);
         assert_waiting(fleet, 0..3).await;
         let handle = fleet.handle(1).unwrap();
-        let cluster = fleet.spawn_on(1, async move { handle.init().await }).await.unwrap().unwrap();
+        let cluster =
+            fleet.spawn_on(1, async move { handle.init_holders_gone().await }).await.unwrap().unwrap();
         assert_eq!(fleet.settled_within(3 * S).await, cluster);
-        let _ = fleet.ready(0).await.lease("orders.db").ttl(60 * S).acquire().await.unwrap();
+        let long = fleet.ready(0).await.lease("orders.db").ttl(60 * S).acquire().await.unwrap();
+        long.release().await.unwrap();
         let again = fleet.client(CLIENT, "operator").init().await;
         assert!(
             matches!(again, Err(InitError::AlreadyFormed { cluster: found }) if found == cluster),
@@ -81,7 +83,12 @@ fn without_expect_only_init_forms_a_cluster_and_it_grants_at_once() {
         assert_waiting(fleet, 0..3).await;
         let next = fleet.client(CLIENT, "operator").init().await.unwrap();
         assert_ne!(next, cluster);
-        assert_eq!(fleet.settled_within(3 * S).await, next);
+        fleet.sleep(9 * S).await;
+        assert!(
+            (0..3).all(|agent| fleet.agent(agent).is_none()),
+            "an agent is ready before the wait has ended"
+        );
+        assert_eq!(fleet.settled_within(4 * S).await, next);
     });
 }
 

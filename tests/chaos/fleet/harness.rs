@@ -11,7 +11,7 @@ use futures_util::{
 };
 use leasehold::{
     Client, ClusterHandle, ClusterId, Lease,
-    chaos::{InjectedBug, NemesisOp, Sim, SimBuilder, TraceEvent},
+    chaos::{InjectedBug, NemesisOp, Sim, SimBuilder, TraceEvent, check},
 };
 use tracing_subscriber::{Layer as _, filter::Targets, layer::SubscriberExt as _};
 
@@ -94,10 +94,18 @@ impl Setup {
             });
             RUNNING.set(None);
             let violation = fleet.state.borrow_mut().violation.take();
-            violation.or(panic).map_or(Ok(()), |reason| Err(fleet.report(&reason)))
+            let allows_two_clusters = fleet.observer(|observer| observer.allows_two_clusters);
+            (violation, panic, allows_two_clusters, fleet.report())
         });
         RUNNING.set(None);
-        report.map_err(|error| error.to_string())?.value
+
+        let report = report.map_err(|error| error.to_string())?;
+        let (violation, panic, allows_two_clusters, events) = report.value;
+        let second_cluster = check::l12(&report.history).pop().filter(|_| !allows_two_clusters);
+        let violations =
+            Vec::from_iter(violation.into_iter().chain(second_cluster.map(|found| found.to_string())));
+        let reason = if violations.is_empty() { panic } else { Some(violations.join("; ")) };
+        reason.map_or(Ok(()), |reason| Err(format!("{reason} {events}")))
     }
 }
 
@@ -140,6 +148,7 @@ struct State {
     stopping: BTreeMap<usize, Duration>,
     /// The agents of a second fleet.
     strangers: Vec<usize>,
+    repeats_init: bool,
     /// Unlike the trace, these are not pushed out by messages.
     events: Vec<(Duration, String)>,
 }
@@ -175,6 +184,9 @@ impl Fleet {
                 fleet.tell(format!("agent {agent} is ready in {}", handle.status().cluster));
                 fleet.use_leases(agent, &handle).await;
             }));
+            if self.state.borrow().repeats_init {
+                self.spawn_inits(agent);
+            }
         }
     }
 
@@ -183,6 +195,24 @@ impl Fleet {
         self.apply(NemesisOp::SecondFleet { agents: agents.clone(), stale });
         agents.iter().for_each(|agent| self.apply(NemesisOp::Restart(*agent)));
         self.state.borrow_mut().strangers = agents;
+    }
+
+    /// From now on, each replica gets `init` whenever it waits, as from a start script.
+    pub(super) fn repeat_init(&self) {
+        self.state.borrow_mut().repeats_init = true;
+        self.running().into_iter().for_each(|agent| self.spawn_inits(agent));
+    }
+
+    fn spawn_inits(&self, agent: usize) {
+        let fleet = self.clone();
+        drop(self.spawn_on(agent, async move {
+            loop {
+                if let Some(handle) = fleet.handle(agent).filter(|it| it.waiting_for().is_some()) {
+                    let _ = handle.init().await;
+                }
+                fleet.sleep(S).await;
+            }
+        }));
     }
 
     /// Lets DNS list these machines at their present addresses, also without a process.
@@ -383,8 +413,8 @@ impl Fleet {
         join(hold, compete).await;
     }
 
-    /// The reason, the events, and the state of each process.
-    fn report(&self, reason: &str) -> String {
+    /// The events, and the state of each process.
+    fn report(&self) -> String {
         let mut events = self.state.borrow().events.clone();
         let mut last_change = None;
         for (at, event) in self.trace().events {
@@ -399,7 +429,7 @@ impl Fleet {
             events.extend(is_news.then(|| (at, event.to_string())));
         }
         events.sort_by_key(|(at, _)| *at);
-        let mut report = format!("{reason} ({:?}, at {:.3?})\n", self.storage, self.now());
+        let mut report = format!("({:?}, at {:.3?})\n", self.storage, self.now());
         for (at, text) in events {
             writeln!(report, "{:9.3} {text}", at.as_secs_f64()).unwrap();
         }

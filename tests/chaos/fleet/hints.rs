@@ -1,4 +1,4 @@
-//! Peers that have only hints: no partition gives a second cluster, and three mistakes do.
+//! Peers that have only hints: no partition gives a second cluster, and two mistakes do.
 
 use std::rc::Rc;
 
@@ -23,7 +23,9 @@ pub(super) async fn init(fleet: &Fleet, agent: usize) -> Result<ClusterId, InitE
 /// Starts the first peers, and creates their cluster.
 pub(super) async fn create(fleet: &Fleet, peers: usize) -> ClusterId {
     fleet.start(0..peers);
-    let cluster = init(fleet, 0).await.unwrap();
+    fleet.until(S, "the agent has its port", || fleet.handle(0).is_some()).await;
+    let handle = fleet.handle(0).unwrap();
+    let cluster = fleet.spawn_on(0, async move { handle.init_holders_gone().await }).await.unwrap().unwrap();
     assert_eq!(fleet.settled().await, cluster);
     cluster
 }
@@ -147,34 +149,20 @@ fn second_init_in_a_partition_gives_two_holders_until_the_clusters_meet() {
     });
 }
 
-/// Three founders form the cluster. A later peer goes on alone after they have left.
-async fn outlive_the_founders(fleet: &Fleet) -> ClusterId {
-    (0..4).for_each(|agent| fleet.set_founders(agent, 0..3));
-    fleet.start(0..4);
-    let cluster = fleet.settled().await;
-    fleet.stop(0..3);
-    fleet.stopped().await;
-    cluster
-}
-
 #[test]
-fn founders_that_all_start_empty_join_the_cluster_of_a_peer() {
+fn peer_does_not_go_on_without_the_founders_in_memory() {
     tell(Storage::Memory, async |fleet| {
-        let cluster = outlive_the_founders(fleet).await;
-        fleet.start(0..3);
-        assert_eq!(fleet.settled().await, cluster);
-    });
-}
+        (0..4).for_each(|agent| fleet.set_founders(agent, 0..3));
+        fleet.start(0..4);
+        let cluster = fleet.settled().await;
+        fleet.stop(0..3);
+        fleet.stopped().await;
 
-#[test]
-fn founders_that_all_start_empty_in_a_partition_give_two_holders_until_the_clusters_meet() {
-    tell(Storage::Memory, async |fleet| {
-        fleet.observer(|observer| observer.allows_two_clusters = true);
-        outlive_the_founders(fleet).await;
-        let old = orders(fleet, 3).await;
         fleet.partition(&[0, 1, 2], &[3]);
         fleet.start(0..3);
-        meet(fleet, old, orders(fleet, 0).await).await;
+        orders(fleet, 0).await;
+        fleet.apply(NemesisOp::HealAll);
+        assert_ne!(fleet.settled().await, cluster);
     });
 }
 

@@ -9,6 +9,7 @@
 //! | `harness.rs` | starts and stops replicas that use leases, and reports a failure |
 //! | `observer.rs` | checks every grant against the leases of all clusters |
 //! | `forming.rs` | when a cluster forms, and when it must not |
+//! | `one_cluster.rs` | no restart and no ordinary command gives a second cluster |
 //! | `scaling.rs` | growing and shrinking, in memory and with data directories |
 //! | `crowd.rs` | a large fleet in which each agent holds a lease |
 //! | `many_peers.rs` | the calls of 30 and of 200 agents |
@@ -46,6 +47,7 @@ mod mixed_storage;
 mod name_services;
 mod observer;
 mod older_clusters;
+mod one_cluster;
 mod quiet_logs;
 mod returning;
 mod rollouts;
@@ -59,7 +61,7 @@ mod wrong_clocks;
 mod zones;
 
 /// The bugs that have a story here.
-pub(crate) const BUGS: [InjectedBug; 13] = [
+pub(crate) const BUGS: [InjectedBug; 17] = [
     InjectedBug::FormsAfterTimeout,
     InjectedBug::FormsWithoutListedAgent,
     InjectedBug::FleetSkipsWait,
@@ -73,6 +75,10 @@ pub(crate) const BUGS: [InjectedBug; 13] = [
     InjectedBug::HintsCountAsComplete,
     InjectedBug::FounderLosesVote,
     InjectedBug::StopsMoveMajorityToMemory,
+    InjectedBug::JoinersOutvoteFounders,
+    InjectedBug::InitIgnoresSilence,
+    InjectedBug::NewClusterNeverGivesWay,
+    InjectedBug::ReopensWithOldTokens,
 ];
 
 /// Runs the story that finds this bug, with or without the bug.
@@ -98,6 +104,12 @@ pub(crate) fn run_story_of(seed: u64, bug: InjectedBug, is_injected: bool) -> Re
         InjectedBug::HintsCountAsComplete => memory.run_with_hints(hints::split_in_halves),
         InjectedBug::FounderLosesVote => disks.run(mixed_storage::cut_off_a_founder_in_memory),
         InjectedBug::StopsMoveMajorityToMemory => short_histories::servers_stop_in_order(seed).run(disks.bug),
+        InjectedBug::JoinersOutvoteFounders => {
+            memory.run(async |fleet| one_cluster::founders_restart_behind_a_cut(fleet, 1).await)
+        }
+        InjectedBug::InitIgnoresSilence => memory.run(one_cluster::init_beside_silent_agents),
+        InjectedBug::NewClusterNeverGivesWay => disks.run(one_cluster::founder_returns_with_a_new_disk),
+        InjectedBug::ReopensWithOldTokens => disks.run(one_cluster::disks_return_after_a_cluster_in_memory),
         _ => unreachable!("{bug:?} has no story"),
     }
 }
@@ -110,7 +122,11 @@ fn bugs_of_a_fleet_are_found() {
         let expected = match bug {
             InjectedBug::FormsAfterTimeout
             | InjectedBug::FormsWithoutListedAgent
-            | InjectedBug::FormsWithoutEvidence => "two clusters",
+            | InjectedBug::FormsWithoutEvidence
+            | InjectedBug::ReopensWithOldTokens => "two clusters",
+            InjectedBug::JoinersOutvoteFounders
+            | InjectedBug::InitIgnoresSilence
+            | InjectedBug::NewClusterNeverGivesWay => "L12",
             InjectedBug::ForgetsAfterOneAnswer | InjectedBug::HintsCountAsComplete => {
                 "has forgotten its cluster"
             }

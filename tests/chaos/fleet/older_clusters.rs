@@ -44,7 +44,7 @@ fn holder_that_is_cut_off_has_stopped_when_a_fleet_without_its_data_grants() {
 async fn found(fleet: &Fleet) {
     for machine in [0, 1, 2, 3, CLIENT, OTHER_CLIENT] {
         fleet.set_founders(machine, 0..3);
-        fleet.configure(machine, move |builder| builder.memory_ttl_max(10 * S).learner_only(machine == 3));
+        fleet.configure(machine, move |builder| builder.learner_only(machine == 3));
     }
     fleet.start(0..3);
     fleet.settled().await;

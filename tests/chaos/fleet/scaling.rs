@@ -232,7 +232,7 @@ fn running_cluster_moves_from_founders_to_discovery() {
         tell(storage, async |fleet| {
             for agent in 0..3 {
                 fleet.set_founders(agent, 0..3);
-                fleet.configure(agent, |builder| builder.ttl(TTL_MAX).memory_ttl_max(10 * S));
+                fleet.configure(agent, |builder| builder.ttl(TTL_MAX).ttl_max(10 * S));
             }
             fleet.start(0..3);
             let cluster = fleet.settled().await;

@@ -141,7 +141,7 @@ fn lease_is_renewed_while_a_synchronous_program_does_something_else() {
         .listen(&address)
         .founders([&address])
         .data_dir(dir.path().join("agent"))
-        .memory_ttl_max(Duration::ZERO);
+        .danger_holders_gone();
     let agent = runtime.block_on(agent.start()).unwrap();
     let client = runtime.block_on(Client::builder("client").agents([&address]).connect()).unwrap();
     let of_agent = runtime.block_on(agent.lease("a").ttl(TTL).acquire()).unwrap();

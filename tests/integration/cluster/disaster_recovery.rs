@@ -227,7 +227,7 @@ async fn survivor_returns_to_the_old_cluster_with_its_directory_from_before_the_
 async fn each_recovery_starts_a_generation_that_older_members_follow() {
     let mut cluster = Cluster::new_durable(1);
     // A client with longer leases than this looks for a new cluster. Otherwise only its next renewal would meet one.
-    cluster.timing.memory_ttl_max = Duration::from_millis(1);
+    cluster.timing.ttl_max_default = Duration::from_millis(1);
     cluster.start_all().await;
     let dir = cluster.data_dir(0).unwrap();
     let joining_agent = |dir: &Path, address: &str| {

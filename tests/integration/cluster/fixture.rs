@@ -70,7 +70,7 @@ pub async fn wait_for_renewal(lease: &Lease) {
 
 /// The default timing, for a first cluster: its leases needn't wait for the end of older ones.
 pub fn first_cluster_timing() -> Timing {
-    Timing { memory_ttl_max: Duration::ZERO, ..Timing::default() }
+    Timing { ttl_max_default: Duration::ZERO, ..Timing::default() }
 }
 
 fn numbered_names(count: usize) -> Vec<String> {
@@ -269,5 +269,5 @@ pub async fn start_test_cluster(size: usize) -> TestCluster {
 /// The only agent of a cluster over TCP, without a data directory.
 pub(super) fn builder_in_memory() -> leasehold::AgentBuilder {
     let (addresses, ttl) = (free_addresses(1), Duration::from_secs(2));
-    Agent::builder("in-memory").listen(&addresses[0]).founders(addresses).ttl(ttl).memory_ttl_max(ttl)
+    Agent::builder("in-memory").listen(&addresses[0]).founders(addresses).ttl(ttl).ttl_max(ttl)
 }

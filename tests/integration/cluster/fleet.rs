@@ -67,19 +67,20 @@ async fn cluster_formed_by_command_grows_and_shrinks_to_one() {
     let addresses = free_addresses(5);
     let builder = replica(&addresses);
     let mut agents = start(&builder, 3).await;
+    waits_for(&agents[1], &[&addresses[3], &addresses[4]]).await;
+    agents.extend(start(&builder, 2).await);
     waits_for(&agents[1], &["leasehold init"]).await;
     let operator = || Client::builder("operator").agents(&addresses).connect_within(Duration::from_secs(100));
-    let cluster = operator().init().await.unwrap();
+    let cluster = operator().init_holders_gone().await.unwrap();
     all_ready(&agents).await;
     assert!(
         matches!(operator().init().await, Err(InitError::AlreadyFormed { cluster: it }) if it == cluster)
     );
 
     let survivor = agents.remove(1);
-    // Longer than `memory_ttl_max`: such a cluster never forms by itself.
-    let lease = survivor.lease("orders").ttl(Duration::from_secs(300)).acquire().await.unwrap();
-    agents.extend(start(&builder, 2).await);
-    all_ready(&agents).await;
+    let refused = survivor.lease("orders").ttl(Duration::from_secs(300)).acquire().await.unwrap_err();
+    assert!(refused.to_string().contains("the longest in this cluster is 10s"), "{refused}");
+    let lease = survivor.acquire("orders").await.unwrap();
     wait_until("five voters", || voters(&survivor) == 5).await;
     for agent in agents {
         agent.shutdown().await;
@@ -119,7 +120,7 @@ async fn voters_with_data_directories_stay_three_and_return_with_their_tokens() 
 async fn agent_that_is_not_listed_waits_unless_it_never_votes() {
     let addresses = free_addresses(3);
     let listed = replica(&addresses[..1]).start_in_background().await.unwrap();
-    listed.init().await.unwrap();
+    listed.init_holders_gone().await.unwrap();
     let unlisted = replica(&addresses[..1]).listen(&addresses[1]).start_in_background().await.unwrap();
     waits_for(&unlisted, &["lists this agent", "AgentBuilder::learner_only"]).await;
     let learner = replica(&addresses[..1]).listen(&addresses[2]).learner_only(true).start();
@@ -166,7 +167,7 @@ async fn settings_that_contradict_discovery_are_refused() {
 #[tokio::test(flavor = "multi_thread")]
 async fn agent_that_was_shut_down_is_not_ready() {
     let agent = replica(&free_addresses(1)).start_in_background().await.unwrap();
-    agent.init().await.unwrap();
+    agent.init_holders_gone().await.unwrap();
     agent.ready().await.unwrap();
     agent.shutdown().await;
     assert!(matches!(agent.ready().await, Err(StartError::Stopped)));
@@ -186,8 +187,8 @@ async fn rollout_waits_for_a_refused_agent_and_not_for_replicas_without_agents()
     let addresses = free_addresses(3);
     let secret = leasehold::Secret::generate();
     let good = replica(&addresses).secret(secret).cluster_name("app");
-    let member = good.clone().start_in_background().await.unwrap();
-    member.init().await.unwrap();
+    let member = good.clone().discover(&addresses[..1]).start_in_background().await.unwrap();
+    member.init_holders_gone().await.unwrap();
     member.ready().await.unwrap();
     assert!(member.allows_rollout());
 
@@ -215,16 +216,16 @@ async fn only_member_of_a_cluster_refuses_to_start_beside_the_cluster_to_join() 
     let own = Agent::builder("own").listen(&own_list[0]).data_dir(folder.path());
     let start_alone = async |builder: AgentBuilder| {
         let agent = builder.start_in_background().await.unwrap();
-        let cluster = agent.init().await.unwrap();
+        let cluster = agent.init_holders_gone().await.unwrap();
         agent.ready().await.unwrap();
         (agent, cluster)
     };
     let (trial, cluster) = start_alone(own.clone().discover(own_list)).await;
     trial.shutdown().await;
 
-    // Silence is no reason to refuse.
-    let early = with_timeout("the start", own.clone().join(other_list).start()).await.unwrap();
-    assert_eq!(early.status().cluster, cluster);
+    // Silence is no reason to refuse, and no consent.
+    let early = own.clone().join(other_list).start_in_background().await.unwrap();
+    waits_for(&early, &["only member", &other_list[0]]).await;
     early.shutdown().await;
 
     let (other, _) = start_alone(replica(other_list)).await;

@@ -66,7 +66,7 @@ fn nodes(members: &[MemberReport]) -> BTreeSet<NodeId> {
 #[tokio::test]
 async fn joining_agents_become_voters_in_twos() {
     simulate_time();
-    let mut cluster = Cluster::start_with_short_timeouts(1).await;
+    let mut cluster = Cluster::start_with_short_timeouts(3).await;
     let one = cluster.add_agent("one").await;
     assert_eq!(one.status().role, MemberRole::Learner);
     assert_eq!(one.status().cluster, cluster.agents[0].status().cluster);
@@ -74,14 +74,16 @@ async fn joining_agents_become_voters_in_twos() {
     let lease = with_timeout("a grant", one.acquire("x")).await.unwrap();
     assert_eq!(one.holder("x").await.unwrap().unwrap().token, lease.token());
     wait_until("the local replica", || one.holder_local("x").unwrap().is_some()).await;
-    // Two voters tolerate no failure. So the first learner becomes a voter only together with a second one.
+    // Four voters tolerate no more failures than three. So the first learner becomes a voter only together with a second one.
     let two = cluster.add_agent("two").await;
-    let members = wait_for_members(&two, "three voters", |members| voters(members).len() == 3).await;
-    assert_eq!(voters(&members), BTreeSet::from(["agent-0", "one", "two"]));
+    let members = wait_for_members(&two, "five voters", |members| voters(members).len() == 5).await;
+    assert_eq!(voters(&members), BTreeSet::from(["agent-0", "agent-1", "agent-2", "one", "two"]));
     assert!(members.iter().all(|member| member.behind < 10 && member.last_contact.is_some()), "{members:?}");
-    // Three voters tolerate one failure.
+    // Five voters tolerate two failures.
     lease.check().unwrap();
-    cluster.agents.remove(0).shutdown().await;
+    for founder in cluster.agents.drain(..2) {
+        founder.shutdown().await;
+    }
     lease.check().unwrap();
     with_timeout("the release", lease.release()).await.unwrap();
     let _ = with_timeout("a grant by the remaining agents", two.acquire("x")).await.unwrap();
@@ -93,20 +95,22 @@ async fn joining_agents_become_voters_in_twos() {
 #[tokio::test]
 async fn learner_only_agent_becomes_a_voter_only_by_promote() {
     simulate_time();
-    let mut cluster = Cluster::start_with_short_timeouts(1).await;
+    // So many founders keep most of the votes beside three more voters.
+    let mut cluster =
+        Cluster::new_in_process(5).start_with(|_, builder| with_short_timeouts(builder).voters_max(9)).await;
     let learner =
         with_timeout("the learner to join", cluster.joining_agent("one").learner_only(true).start())
             .await
             .unwrap();
     let voter = cluster.add_agent("two").await;
     let other = cluster.add_agent("three").await;
-    let members = wait_for_members(&voter, "three voters", |members| voters(members).len() == 3).await;
+    let members = wait_for_members(&voter, "seven voters", |members| voters(members).len() == 7).await;
     assert!(!voters(&members).contains("one"), "{members:?}");
     let mut watch = learner.watch("x").await.unwrap();
     let lease = with_timeout("a grant", voter.acquire("x")).await.unwrap();
     assert!(with_timeout("the grant in the learner's replica", watch.next()).await.is_some());
     with_timeout("the promotion", learner.promote(learner.status().node)).await.unwrap();
-    let members = wait_for_members(&voter, "four voters", |members| voters(members).len() == 4).await;
+    let members = wait_for_members(&voter, "eight voters", |members| voters(members).len() == 8).await;
     assert!(voters(&members).contains("one"), "{members:?}");
     drop(lease);
     for agent in [learner, voter, other] {

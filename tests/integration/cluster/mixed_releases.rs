@@ -175,11 +175,7 @@ async fn cluster_in_memory_refuses_no_job_of_release_0_1_8_and_none_before_its_u
     let addresses = free_addresses(2);
     let ttl = Duration::from_secs(2);
     let builder = |n: usize| {
-        Agent::builder(format!("agent-{n}"))
-            .listen(&addresses[n])
-            .founders(&addresses)
-            .ttl(ttl)
-            .memory_ttl_max(ttl)
+        Agent::builder(format!("agent-{n}")).listen(&addresses[n]).founders(&addresses).ttl(ttl).ttl_max(ttl)
     };
     let (newer, old) =
         tokio::join!(builder(0).start(), run_on(older.handle(), builder(1).share_runtime(true).start()));

@@ -46,13 +46,13 @@ async fn agent_and_client_find_the_cluster_when_their_hints_get_one_right_addres
     let client =
         tokio::spawn(Client::builder("c").cluster_name("chat").peers(&hints).connect_within(LONG).connect());
 
-    let cluster = first.init().await.unwrap();
+    let cluster = first.init_holders_gone().await.unwrap();
     hints.set([dead, first.listen_address().unwrap().to_string()]);
     with_timeout("the second peer", second.ready()).await.unwrap();
     let client = client.await.unwrap().unwrap();
     assert_eq!((second.status().cluster, client.status().await.unwrap().cluster), (cluster, cluster));
 
-    let lease = client.lease("orders.db").ttl(LONG).acquire().await.unwrap();
+    let lease = client.acquire("orders.db").await.unwrap();
     hints.set(second.listen_address());
     first.shutdown().await;
     assert_eq!(client.holder("orders.db").await.unwrap().unwrap().token, lease.token());
@@ -91,7 +91,7 @@ async fn complete_list_forms_a_cluster_by_itself_and_hints_beside_it_add_no_foun
 async fn agent_that_nobody_can_call_is_told_what_works() {
     let (first, hints) =
         (peer("first", "127.0.0.1:0", &Peers::hints()).start_in_background().await.unwrap(), Peers::hints());
-    first.init().await.unwrap();
+    first.init_holders_gone().await.unwrap();
     hints.set(first.listen_address());
     let hidden =
         peer("laptop", "127.0.0.1:0", &hints).advertise(free_addresses(1).remove(0)).learner_only(true);

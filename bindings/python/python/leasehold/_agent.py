@@ -34,11 +34,16 @@ from ._secret import Secret, given_secret
 if TYPE_CHECKING:
     from typing_extensions import Self
 
+_DANGERS = ("danger_plaintext", "danger_fixed_membership", "danger_holders_gone")
+
 
 def _start_agent(from_env: bool, given: dict[str, Any]) -> _native.Handle:
     """Starts an agent with these arguments of `Agent`. A missing one has its default, or comes from the environment."""
     refuse_eventlet()
     check_name(given.get("name"))
+    if given.get("memory_ttl_max") is not None:
+        raise Rejected("the setting memory_ttl_max is gone; give its value to ttl_max (--ttl-max)")
+
     conversions: list[tuple[str, Callable[[Any], object]]] = [
         ("name lan expect profile learner_only zone leave_on_stop voters_max voters_min", lambda value: value),
         ("cluster_name", checked_cluster_name),
@@ -46,7 +51,7 @@ def _start_agent(from_env: bool, given: dict[str, Any]) -> _native.Handle:
         ("discover founders join missing_founders", address_list),
         ("allow_members allow_clients allow_readers", name_list),
         ("data_dir", expanded_path),
-        ("ttl ttl_max memory_ttl_max dead_after forget_after", seconds),
+        ("ttl ttl_max dead_after forget_after", seconds),
         ("start_within", timeout_seconds),
         ("tls", Tls._fields),
     ]
@@ -57,8 +62,7 @@ def _start_agent(from_env: bool, given: dict[str, Any]) -> _native.Handle:
     }
     settings["peers"] = native_lists(given.get("peers", ()))
     settings["secret"] = given_secret(given.get("secret"), given.get("secret_file"))
-    settings["danger_plaintext"] = given.get("danger_plaintext", False)
-    settings["danger_fixed_membership"] = given.get("danger_fixed_membership", False)
+    settings.update({switch: given.get(switch, False) for switch in _DANGERS})
     settings["from_env"] = from_env
     # Before the start, because a signal can end the process during it.
     close_at_exit()
@@ -79,7 +83,7 @@ def _refuse_weaker_variables(given: dict[str, Any]) -> None:
     ]
     conflicts += [
         (switch, variable)
-        for switch in ("danger_plaintext", "danger_fixed_membership")
+        for switch in _DANGERS
         if not given.get(switch, True) and variable_is_on(variable := f"LEASEHOLD_{switch.upper()}")
     ]
     for argument, variable in conflicts:
@@ -120,8 +124,10 @@ class Agent(Cluster):
     - `cluster_name`: a name for this deployment. The agent refuses agents and clients that have another one.
     - `secret`, `secret_file`: the secret of the cluster, which encrypts all connections.
     - `ttl_max`: the longest ttl. It is also the bootstrap wait: a new cluster grants nothing for so long, because
-      leases of an earlier cluster may still be held. With `expect`, the default is 10 seconds.
-    - `leave_on_stop`: whether `close` and the end of the process leave the cluster for good, as `leave` does.
+      leases of an earlier cluster may still be held. The default is 10 seconds. With `data_dir` and without `expect`,
+      the default sets only the wait.
+    - `leave_on_stop`: whether `close` and the end of the process leave the cluster for good, as `leave` does. A founder
+      refuses it.
     - `listen`: the address to listen on, `host:port`. With `discover`, the default is the first free port in that list.
     - `advertise`: the address at which the others reach this agent, if it differs.
     - `founders`: instead of `discover`, the addresses of the three or five agents that form the cluster.
@@ -130,7 +136,7 @@ class Agent(Cluster):
     - `data_dir`: the directory for the agent's log. Without one, the agent keeps everything in memory.
     - `profile`: the timing of the cluster, the same for all agents. `"wan"` is for agents that are far apart.
     - `ttl`: the default ttl of this agent's leases, in seconds.
-    - `memory_ttl_max`: as `ttl_max`, but the limit holds only without data directories. The default is 10 seconds.
+    - `memory_ttl_max`: refused; use `ttl_max`.
     - `learner_only`: whether the agent never votes.
     - `zone`: the agent's machine, rack or site. The votes spread over the zones. The default is its address's host.
     - `voters_max`: the largest number of voters.
@@ -140,6 +146,8 @@ class Agent(Cluster):
       take the vote. With only `founders` or `join`, the shorter time needs data directories on both.
     - `forget_after`: after how many seconds a silent learner is removed. The default is 300.
     - `danger_fixed_membership`: fixes the membership to the founders. No agent joins, and no dead voter is replaced.
+    - `danger_holders_gone`: skips the bootstrap wait. You vouch that no lease of an earlier cluster is held whenever
+      this agent forms a new one. For tests; it needs `data_dir`.
     - `start_within`: after how many seconds the start fails. Without it, the agent waits for the others.
     - `tls`: certificates instead of the secret. Without either, every address must be on this machine.
     - `allow_members`, `allow_clients`, `allow_readers`: the names that may connect. The default is every certificate.
@@ -176,6 +184,7 @@ class Agent(Cluster):
         dead_after: Duration | None = None,
         forget_after: Duration | None = None,
         danger_fixed_membership: bool = False,
+        danger_holders_gone: bool = False,
         start_within: Duration | None = None,
         tls: Tls | None = None,
         allow_members: str | Iterable[str] | None = None,
@@ -258,19 +267,21 @@ class Agent(Cluster):
         close_listener_after_fork(int(listening.rpartition(":")[2]))
         return listening
 
-    def init(self) -> str:
+    def init(self, *, holders_gone: bool = False) -> str:
         """Forms a cluster of the agents that `discover`, `peers` or `lan` finds. Returns its id.
 
-        It first waits until hints have had no new address for 3 seconds. The cluster grants leases at once.
+        It first waits until hints have had no new address for 3 seconds. Every listed agent must answer. The
+        cluster grants after `ttl_max`, or at once with `holders_gone`: then you vouch that no lease of an earlier
+        cluster is held.
 
-        Call it once, as an operator, and never at each start: the leases of an earlier cluster must have ended. Raises
+        With hints, call it once, as an operator, and never at each start: a cluster may run out of reach. Raises
         `AlreadyFormed` if an agent knows a cluster.
         """
-        return wait(self._handle.init())
+        return wait(self._handle.init(holders_gone))
 
-    async def ainit(self) -> str:
+    async def ainit(self, *, holders_gone: bool = False) -> str:
         """`init` for asyncio."""
-        return await result(self._handle.init())
+        return await result(self._handle.init(holders_gone))
 
     @question
     def ready(self, timeout: Duration | None = None) -> None:

@@ -257,17 +257,18 @@ def init(
     cluster_name: str | None = None,
     peers: Peers | Iterable[Peers] = (),
     lan: bool = False,
+    holders_gone: bool = False,
 ) -> str:
     """Makes agents that wait with `discover`, `peers` or `lan` form a cluster, as `Agent.init` does. Returns its id.
 
-    The arguments are those of `connect`. It needs the secret, or the certificate of a member. With hints or `lan`, the
-    default of `connect_within` is 30 s.
+    The other arguments are those of `connect`. It needs the secret, or the certificate of a member. With hints or
+    `lan`, the default of `connect_within` is 30 s.
     """
     secret = given_secret(secret, secret_file)
     settings = _client_settings(
         agents, None, connect_within, tls, danger_plaintext, secret, None, cluster_name, peers, lan
     )
-    return wait(_native.init_cluster(_with_time_for_hints(settings, connect_within)))
+    return wait(_native.init_cluster(_with_time_for_hints(settings, connect_within), holders_gone))
 
 
 async def ainit(
@@ -281,6 +282,7 @@ async def ainit(
     cluster_name: str | None = None,
     peers: Peers | Iterable[Peers] = (),
     lan: bool = False,
+    holders_gone: bool = False,
 ) -> str:
     """`init` for asyncio."""
     secret = await in_thread(lambda: given_secret(secret, secret_file))
@@ -288,4 +290,4 @@ async def ainit(
         agents, None, connect_within, tls, danger_plaintext, secret, None, cluster_name, peers, lan
     )
     settings = _with_time_for_hints(settings, connect_within)
-    return await result(await in_thread(lambda: _native.init_cluster(settings)))
+    return await result(await in_thread(lambda: _native.init_cluster(settings, holders_gone)))

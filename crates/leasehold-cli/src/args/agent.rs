@@ -28,10 +28,11 @@ Founders: agents that are started with the same --founder list bootstrap a
 cluster. Further agents join it with --join, or with that same list. Give data
 directories to all founders, or to none.
 
-Founders in memory bootstrap again after losing their quorum, as soon as all of
-them run. So keep --founder in their settings: with --join, they can't. To
-change a founder's address, stop all founders, change the list on each, and
-start them again.
+Founders in memory keep most of the votes. They bootstrap again after losing
+their quorum, as soon as all of them run, and the other agents follow them.
+So keep --founder in their settings: with --join, they can't. To change a
+founder's address, stop all founders, change the list on each, and start them
+again.
 
 A missing founder: the first start waits for every founder, because a broken
 machine looks like one that is cut off. The others name it in a warning, and go
@@ -46,9 +47,9 @@ on when it answers. To bootstrap without it:
 From founders to a fleet:
   1. Upgrade all agents, and give them a DNS name that lists them.
   2. Restart one agent at a time with --discover and --expect in place of
-     --founder or --join. Keep its name, data directory, --profile and
-     --memory-ttl-max. If programs use ttls above that time, add a --ttl-max
-     that is long enough: the limit of one agent applies to the whole cluster.
+     --founder or --join. Keep its name, address, data directory, --profile and
+     --ttl-max. If programs use ttls above 10 s, add a --ttl-max that is long
+     enough: the limit of one agent applies to the whole cluster.
   3. Wait until the agents log \"all leases now respect `--ttl-max`\".
 
 New agents start as learners. The leader makes them voters while there are fewer
@@ -251,23 +252,18 @@ pub(crate) struct AgentArgs {
     pub(crate) ttl: Option<Duration>,
     /// The longest ttl, and the bootstrap wait
     ///
-    /// A new cluster grants nothing for this long, so that no name has two holders after a loss of all data; only `init` skips the
-    /// wait. Give every agent the same [default: that of --memory-ttl-max with --expect, otherwise none]
+    /// A new cluster grants nothing for this long, so that no name has two holders after a loss of all data. Give every agent the same.
+    /// With data directories and without --expect, the default sets only the wait [default: 10s, or 30s with --profile wan]
     #[arg(long, value_parser = parse_duration, value_name = "DURATION", help_heading = LEASES)]
     pub(crate) ttl_max: Option<Duration>,
-    /// The longest ttl without data directories
+    // Ignoring it would make a new cluster wait less long than the leases last.
+    #[arg(long, value_parser = refuse_memory_ttl_max, value_name = "DURATION", hide = true)]
+    memory_ttl_max: Option<Duration>,
+    /// Dangerous: skip the bootstrap wait
     ///
-    /// Without --ttl-max, it is also the bootstrap wait, with or without data directories. Give every agent the same. To shorten it for
-    /// founders in memory, stop all agents, wait for the old time, and start them with the new one [default: 10s, or 30s with --profile
-    /// wan]
-    #[arg(
-        long,
-        value_parser = parse_duration,
-        value_name = "DURATION",
-        help_heading = LEASES,
-        hide_short_help = true
-    )]
-    pub(crate) memory_ttl_max: Option<Duration>,
+    /// You vouch that no lease of an earlier cluster is held whenever this agent forms a new one. For tests; needs --data-dir
+    #[arg(long, help_heading = LEASES, hide_short_help = true)]
+    pub(crate) danger_holders_gone: bool,
     /// Timeouts of the cluster
     ///
     /// Give every agent the same profile
@@ -296,8 +292,7 @@ pub(crate) struct AgentArgs {
     pub(crate) zone: Option<String>,
     /// Leave the cluster for good at SIGTERM or SIGINT
     ///
-    /// The effect is that of `leasehold leave`, however few voters remain. Don't give it to founders: if they leave while other members
-    /// go on, they can bootstrap a second cluster at their next start
+    /// The effect is that of `leasehold leave`, however few voters remain. A founder refuses this flag
     #[arg(long, help_heading = MEMBERSHIP)]
     pub(crate) leave_on_stop: bool,
     /// The largest number of voters
@@ -380,4 +375,8 @@ pub(crate) enum Profile {
     FastLan,
     /// For agents far apart: fewer heartbeats, and a longer ttl
     Wan,
+}
+
+fn refuse_memory_ttl_max(_: &str) -> Result<Duration, &'static str> {
+    Err("this setting is gone; give its value to --ttl-max (LEASEHOLD_TTL_MAX)")
 }

@@ -225,8 +225,8 @@ fn builder(args: &AgentArgs, secret: Option<Secret>, tls: Option<Tls>) -> AgentB
     if let Some(ttl) = args.ttl {
         builder = builder.ttl(ttl);
     }
-    if let Some(ttl) = args.memory_ttl_max {
-        builder = builder.memory_ttl_max(ttl);
+    if args.danger_holders_gone {
+        builder = builder.danger_holders_gone();
     }
     if args.danger_fixed_membership {
         builder = builder.danger_fixed_membership();

@@ -89,7 +89,7 @@ fn a_file_describes_an_agent() {
     let [address] = free_addresses();
     let config = ConfigFile::new(&format!(
         "[agent]\nname = \"from the file\"\nlisten = {address:?}\nfounder = [{address:?}]\nttl = \"3s\"\n\
-         memory-ttl-max = \"3s\"\nprofile = \"fast-lan\"\nquota = [\"leases=1\", \"requests=100\"]\n"
+         ttl-max = \"3s\"\nprofile = \"fast-lan\"\nquota = [\"leases=1\", \"requests=100\"]\n"
     ));
     let agent =
         Process::spawn(&mut leasehold(&["agent", "--config", &config.arg(), "--name", "from-the-line"]));

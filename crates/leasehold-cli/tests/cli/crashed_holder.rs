@@ -22,7 +22,7 @@ fn holder() {
         let agent = Agent::builder("holder")
             .listen(words[1])
             .founders(words[1..].iter().copied())
-            .memory_ttl_max(Duration::from_millis(1))
+            .danger_holders_gone()
             .data_dir(Path::new(words[0]));
         let agent = agent.start().await.unwrap();
         println!("\nstarted");

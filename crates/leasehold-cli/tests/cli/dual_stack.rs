@@ -10,7 +10,7 @@ use std::{
 use tempfile::TempDir;
 
 use crate::{
-    harness::{Output, Process, free_addresses, json_lines, pause, report_skipped, wait_for},
+    harness::{Output, Process, command, free_addresses, json_lines, pause, report_skipped, wait_for},
     moved_names::{unshare_args, with_hosts},
     replicas::{Replicas, new_secret, ready},
 };
@@ -99,12 +99,18 @@ fn ipv6_address_that_refuses_blocks_a_bootstrap() {
 
 #[test]
 #[ignore = "waits for bootstraps; .ci/full runs it"]
-fn silent_ipv6_address_blocks_no_bootstrap_and_is_no_dead_agent() {
+fn silent_ipv6_address_blocks_a_bootstrap_until_its_port_is_closed() {
     let Some(site) = Site::new() else { return };
-    let _silent = TcpListener::bind(("::1", site.port)).unwrap();
-    site.publish(&["::1", &site.ipv4[0], &site.ipv4[1]]);
-    let _agents = site.ipv4.each_ref().map(|ip| site.agent(ip, ip));
+    let silent = TcpListener::bind(("::1", site.port)).unwrap();
+    site.publish(&["::1", &site.ipv4[0]]);
 
+    let agent = site.agent("a", &site.ipv4[0]);
+    let address = silent.local_addr().unwrap().to_string();
+    wait_for("the reason to wait", || agent.stderr().contains(&address).then_some(()));
+    pause(Duration::from_secs(4));
+    assert_eq!(agent.stdout(), "");
+
+    drop(silent);
     let status = site.output(&["status", "--wait", "30s"]);
     assert!(status.code == 0 && !status.stdout.contains("::1"), "{status:?}");
 }
@@ -136,4 +142,65 @@ fn member_keeps_its_address_when_its_name_changes_to_the_other_version() {
         let row = wait_for("the members", || json_lines(&site.output(&["members", "--json"]).stdout).pop());
         assert_eq!(row["address"], address, "{}", agent.stderr());
     }
+}
+
+/// Runs a script in a network of its own, which has only loopback. `$0` is the program. `None` if that isn't permitted.
+fn in_own_network(script: &str, dir: &TempDir) -> Option<Output> {
+    let unshare = |script: &str| {
+        let mut unshare = command("unshare");
+        unshare.args(["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "bash", "-ec"]);
+        unshare.args([&format!("ip link set lo up\n{script}"), env!("CARGO_BIN_EXE_leasehold")]);
+        Process::spawn(unshare.current_dir(dir).env("LEASEHOLD_SECRET", new_secret())).wait()
+    };
+    if unshare("test -e /proc/sys/net/ipv6").code != 0 {
+        report_skipped("a network of its own", "needs root, IPv6 and the program ip");
+        return None;
+    }
+    Some(unshare(script))
+}
+
+#[test]
+fn listeners_on_all_interfaces_accept_ipv4_although_the_system_prefers_only_ipv6() {
+    let script = r#"
+        echo 1 > /proc/sys/net/ipv6/bindv6only
+        "$0" agent --listen [::]:7100 --advertise 127.0.0.1:7100 --founder 127.0.0.1:7100 --http [::]:7200 \
+            --data-dir data --danger-holders-gone &
+        "$0" status --wait 30s --connect 127.0.0.1:7100
+        : < /dev/tcp/127.0.0.1/7200
+    "#;
+    let Some(output) = in_own_network(script, &tempfile::tempdir().unwrap()) else { return };
+    output.assert(0, &[]);
+}
+
+/// Answers with `::1`. Each query for IPv4 fails until the file `repaired` exists.
+const NAME_SERVER: &str = r#"
+import os, socket
+server = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+server.bind(("127.0.0.1", 53))
+while True:
+    query, sender = server.recvfrom(512)
+    question = query[12 : query.index(0, 12) + 5]
+    is_ipv6 = question[-3] == 28
+    code = 0 if is_ipv6 or os.path.exists("repaired") else 2
+    record = bytes.fromhex("c00c001c0001000000000010" + "00" * 15 + "01") if is_ipv6 else b""
+    server.sendto(query[:2] + bytes([0x85, 0x80 | code, 0, 1, 0, is_ipv6, 0, 0, 0, 0]) + question + record, sender)
+"#;
+
+#[test]
+#[ignore = "waits for bootstraps; .ci/full runs it"]
+fn failed_query_for_ipv4_blocks_a_bootstrap_at_the_ipv6_addresses() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("name_server.py"), NAME_SERVER).unwrap();
+    let script = r#"
+        echo nameserver 127.0.0.1 > resolv.conf
+        mount --bind resolv.conf /etc/resolv.conf
+        python3 name_server.py &
+        "$0" agent --discover app.test:7100 --expect 1 --ttl-max 2s --listen [::1]:7100 > ready 2> log &
+        until test -s ready || grep -q "query for its IPv4 addresses has failed" log; do sleep 0.1; done
+        test ! -s ready
+        touch repaired
+        "$0" status --wait 30s --connect [::1]:7100
+    "#;
+    let Some(output) = in_own_network(script, &dir) else { return };
+    output.assert(0, &[]);
 }

@@ -53,7 +53,10 @@ fn agent_explains_why_it_does_not_start() {
     agent(&["--voters-min", "0"], 2, &["voters is 0", "--voters-min"]);
     agent(&["--voters-min", "5", "--voters-max", "3"], 2, &["voters is 5", "which is 3", "--voters-min"]);
     agent(&["--dead-after", "1s"], 2, &["1s", "5.5s", "--dead-after"]);
-    agent(&["--ttl", "1h"], 2, &["3600s", "--memory-ttl-max"]);
+    agent(&["--ttl", "1h"], 2, &["3600s", "--ttl-max"]);
+    agent(&["--memory-ttl-max", "1m"], 2, &["is gone", "--ttl-max"]);
+    agent(&["--leave-on-stop"], 2, &["founder", "--leave-on-stop", "--discover"]);
+    agent(&["--danger-holders-gone"], 2, &["in memory", "--ttl-max"]);
     fail(
         &["agent", "--name", "a", "--listen", "0.0.0.0:7101", "--join", &other, "--danger-plaintext"],
         2,
@@ -202,4 +205,18 @@ fn a_query_without_a_majority_points_to_the_status_command() {
         "{output:?}"
     );
     assert_eq!(output.stderr.matches("check that a majority").count(), 1, "{}", output.stderr);
+}
+
+#[test]
+fn former_limit_fails_the_start_as_a_key_and_as_a_variable() {
+    let [address] = free_addresses();
+    let args = ["agent", "--name", "a", "--listen", &address, "--founder", &address];
+    let dir = tempfile::tempdir().unwrap();
+    let config = dir.path().join("agent.toml");
+    fs::write(&config, "memory-ttl-max = \"1m\"\n").unwrap();
+
+    Process::spawn(leasehold(&args).arg("--config").arg(config)).wait().assert(2, &["is gone", "--ttl-max"]);
+    Process::spawn(leasehold(&args).env("LEASEHOLD_MEMORY_TTL_MAX", "1m"))
+        .wait()
+        .assert(2, &["is gone", "--ttl-max"]);
 }

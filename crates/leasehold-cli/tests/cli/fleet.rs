@@ -29,9 +29,12 @@ fn readyz(address: &str) -> Option<String> {
 
 #[test]
 fn lease_survives_while_three_replicas_become_five_then_two_then_one() {
-    let replicas = Replicas::at(&free_addresses::<5>());
-    let start = || replicas.spawn(&["agent", "--ttl", LONG_TTL, "--ttl-max", LONG_TTL]);
-    let mut agents = vec![start(), start(), start()];
+    let addresses = free_addresses::<5>();
+    let replicas = Replicas::at(&addresses);
+    let agent = ["agent", "--ttl", LONG_TTL, "--ttl-max", LONG_TTL];
+    let start = || replicas.spawn(&agent);
+    let start_first = || replicas.spawn(&[&agent[..], &["--discover", &addresses[..3].join(",")]].concat());
+    let mut agents = vec![start_first(), start_first(), start_first()];
     let cluster = replicas.init();
     let mut run = replicas.spawn(&[&["run", "orders"][..], &UNTIL_ENDED].concat());
     let token = first_line(&mut run);
@@ -149,11 +152,13 @@ fn agents_and_a_holder_follow_a_name_whose_addresses_all_change() {
             &format!("{ip}:7100"),
             "--ttl",
             LONG_TTL,
+            "--ttl-max",
+            LONG_TTL,
         ]))
     };
     list(&ips[..3]);
     let mut agents: Vec<Process> = ips[..3].iter().map(start).collect();
-    output(&mut command(&["init"])).assert(0, &[]);
+    output(&mut command(&["init", "--holders-gone"])).assert(0, &[]);
     let mut run = Process::spawn(&mut command(&[&["run", "orders"][..], &UNTIL_ENDED].concat()));
     let token = first_line(&mut run);
     for new in 3..6 {

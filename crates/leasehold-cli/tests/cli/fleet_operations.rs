@@ -14,8 +14,9 @@ const PRINT_TOKEN: [&str; 8] = ["run", "orders", "--wait", "60s", "--", "sh", "-
 
 #[test]
 fn cluster_name_keeps_agents_clients_and_tickets_from_another_fleet() {
-    let replicas = Replicas::at(&free_addresses::<2>());
-    let mut app = replicas.spawn(&["agent", "--cluster-name", "app"]);
+    let addresses = free_addresses::<2>();
+    let replicas = Replicas::at(&addresses);
+    let mut app = replicas.spawn(&["agent", "--cluster-name", "app", "--discover", &addresses[0]]);
     replicas.init();
     let address = ready(&mut app, "address");
     let test = Process::spawn(replicas.command(&["agent"]).env("LEASEHOLD_CLUSTER_NAME", "test"));

@@ -31,7 +31,7 @@ pub(crate) const LONG_TTL: &str = "60s";
 pub(crate) const SHORT_TTL: &str = "4s";
 
 /// For the agents of a new cluster: it needn't wait for the leases of an earlier one, so tests are faster.
-pub(crate) const NO_EARLIER_CLUSTER: [&str; 2] = ["--memory-ttl-max", "1ms"];
+pub(crate) const NO_EARLIER_CLUSTER: [&str; 1] = ["--danger-holders-gone"];
 
 /// The program under test. `.ci/run` names the program as it ships in `LEASEHOLD_PROGRAM`, for the tests in `released`.
 pub(crate) fn leasehold<S: AsRef<OsStr>>(args: &[S]) -> Command {

@@ -218,8 +218,8 @@ fn mistake_in_toml_names_its_cause() {
             folder.agent(&[flag, "c.toml"]).0.wait().assert(2, &["c.toml", "line 2", cause]);
         }
     }
-    folder.write("c.toml", "MEMORY_TTL_MAX = \"1s\"");
-    folder.output(&["status", "--config", "c.toml"]).assert(2, &["did you mean \"memory-ttl-max\""]);
+    folder.write("c.toml", "TTL_MAX = \"1s\"");
+    folder.output(&["status", "--config", "c.toml"]).assert(2, &["did you mean \"ttl-max\""]);
 }
 
 #[test]

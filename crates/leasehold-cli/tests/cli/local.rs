@@ -239,7 +239,7 @@ fn jobs_run_on_a_full_disk_from_reserved_space() {
 }
 
 #[test]
-fn each_user_has_one_cluster_in_any_environment_and_no_access_to_others() {
+fn user_without_a_home_must_name_a_directory_and_has_no_access_to_others() {
     // No account has this id, so it has no home directory.
     let uid = 2_000_000_000 + std::process::id();
     if !geteuid().is_root() || Command::new("true").uid(uid).status().is_err() {
@@ -264,20 +264,22 @@ fn each_user_has_one_cluster_in_any_environment_and_no_access_to_others() {
     let refused = run_as_other(&["b"], &[("LEASEHOLD_LOCAL_DIR", &machine.directory())]);
     assert!(refused.code != 0 && refused.stderr.contains("belongs to user 0"), "{refused:?}");
 
-    let own = PathBuf::from(format!("/var/tmp/leasehold-{uid}"));
-    fs::create_dir(&own).unwrap();
-    let taken = run_as_other(&["a"], &[]);
-    fs::remove_dir(&own).unwrap();
-    assert!(taken.code != 0 && taken.stderr.contains("belongs to user 0"), "{taken:?}");
-
-    let job = ["--once-per", "1h", "a"];
-    let first = run_as_other(&job, &[]);
+    // No variable of the session stands in for the home directory.
+    let old = PathBuf::from(format!("/var/tmp/leasehold-{uid}"));
     let variables =
         ["HOME", "TMPDIR", "XDG_RUNTIME_DIR", "XDG_STATE_HOME"].map(|name| (name, machine.0.path()));
-    let second = run_as_other(&job, &variables);
-    servers(&own).into_iter().for_each(kill);
-    fs::remove_dir_all(&own).unwrap();
-    token(&first);
-    assert_eq!((second.code, &*second.stdout), (0, ""), "{second:?}");
+    let homeless = run_as_other(&["a"], &variables);
+    assert!(homeless.code != 0 && homeless.stderr.contains("LEASEHOLD_LOCAL_DIR"), "{homeless:?}");
+    assert!(!old.exists() && !homeless.stderr.contains("/var/tmp"), "{homeless:?}");
+
+    fs::create_dir(&old).unwrap();
+    fs::set_permissions(&old, Permissions::from_mode(0o700)).unwrap();
+    std::os::unix::fs::chown(&old, Some(uid), Some(uid)).unwrap();
+    let advised = run_as_other(&["a"], &[]);
+    let named = run_as_other(&["a"], &[("LEASEHOLD_LOCAL_DIR", &old)]);
+    servers(&old).into_iter().for_each(kill);
+    fs::remove_dir_all(&old).unwrap();
+    assert!(advised.code != 0 && advised.stderr.contains(old.to_str().unwrap()), "{advised:?}");
+    token(&named);
     assert_eq!(machine.finish(holder).code, 0);
 }

@@ -13,7 +13,7 @@ fn waiting_founders_name_the_missing_one_and_can_start_without_it() {
         let (name, address) = (format!("agent-{index}"), &addresses[index]);
         let args = ["agent", "--name", &name, "--listen", address, "--founder", &founders, "--ttl", "2s"];
         let mut command = leasehold(&args);
-        command.args(["--memory-ttl-max", "2s", "--data-dir"]).arg(dir.path().join(&name)).args(more);
+        command.args(["--ttl-max", "2s", "--data-dir"]).arg(dir.path().join(&name)).args(more);
         Process::spawn(&mut command)
     };
     let missing = ["--missing-founder", &addresses[2]];

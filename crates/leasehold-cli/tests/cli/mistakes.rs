@@ -195,7 +195,7 @@ fn fewer_agents_are_listed_than_expected() {
 fn silent_agents_come_before_init() {
     let shell = Shell::new();
     let _first = shell.spawn("agent --listen $A --discover $A,$B");
-    shell.wait_for_reason("don't answer");
+    shell.wait_for_reason("the agents that discovery lists");
     shell.check("init_while_an_agent_is_silent", "status --connect $A");
     let _second = shell.spawn("agent --listen $B --discover $A,$B");
     shell.wait_for_reason("or for `leasehold init`");

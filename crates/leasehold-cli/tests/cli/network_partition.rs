@@ -74,7 +74,7 @@ impl Fixture {
             .map(|host| {
                 let name = format!("agent-{host}");
                 let mut agent = leasehold(&["agent", "--name", &name, "--listen", &agent_address(host)]);
-                agent.args(["--founder", &founders, "--ttl", SHORT_TTL, "--memory-ttl-max", SHORT_TTL]);
+                agent.args(["--founder", &founders, "--ttl", SHORT_TTL, "--ttl-max", SHORT_TTL]);
                 agent.arg("--danger-plaintext");
                 Process::spawn(&mut network.on_host(host, &agent))
             })

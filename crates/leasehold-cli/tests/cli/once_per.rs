@@ -161,7 +161,7 @@ fn job_is_refused_unless_most_voters_are_durable_or_it_accepts_repeats() {
             if index < durable {
                 agent.arg("--data-dir").arg(dir.path().join(name));
             }
-            Process::spawn(agent.args(["--memory-ttl-max", "4s", "--ttl", "4s"]))
+            Process::spawn(agent.args(["--ttl-max", "4s", "--ttl", "4s"]))
         };
         let agents = Vec::from_iter(addresses.iter().enumerate().map(start));
         wait_for("the agents", || {

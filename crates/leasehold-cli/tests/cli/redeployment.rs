@@ -18,7 +18,7 @@ fn start_agent_with(
 ) -> Process {
     let (name, address, founders) = (format!("agent-{index}"), &addresses[index], addresses.join(","));
     let args = ["agent", "--name", &name, "--listen", address, "--founder", &founders, "--ttl", "2s"];
-    Process::spawn(add_args(leasehold(&args).args(["--memory-ttl-max", "2s"])))
+    Process::spawn(add_args(leasehold(&args).args(["--ttl-max", "2s"])))
 }
 
 fn wait_ready(agents: &[Process]) {

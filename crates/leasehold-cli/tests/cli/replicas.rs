@@ -91,8 +91,8 @@ impl Replicas {
 
     /// Lets the agents form a cluster, as soon as all of them listen. Returns its id.
     pub(crate) fn init(&self) -> String {
-        let output = self.output(&["init", "--json"]);
-        output.assert(0, &["older cluster", "must have ended"]);
+        let output = self.output(&["init", "--holders-gone", "--json"]);
+        output.assert(0, &[]);
         json_lines(&output.stdout)[0]["cluster"].as_str().unwrap().to_owned()
     }
 

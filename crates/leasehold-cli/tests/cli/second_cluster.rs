@@ -5,7 +5,7 @@ use crate::{
     replicas::{first_line, output, ready, stop},
 };
 
-const SHORT_BOOTSTRAP_WAIT: [&str; 4] = ["--ttl", "2s", "--memory-ttl-max", "2s"];
+const SHORT_BOOTSTRAP_WAIT: [&str; 4] = ["--ttl", "2s", "--ttl-max", "2s"];
 
 fn start(address: &str, flags: &[&str]) -> Process {
     let mut agent = leasehold(&["agent", "--name", address, "--listen", address]);

@@ -23,7 +23,7 @@ fn flag_precedes_a_variable_and_that_the_file_also_if_they_exclude_each_other() 
             ("LISTEN", &address),
             ("LEARNER_ONLY", "off\r"),
             ("HTTP_TOKEN_FILE", "token"),
-            ("MEMORY_TTL_MAX", "1ms"),
+            ("DANGER_HOLDERS_GONE", "true"),
             ("LOG_FORMAT", "json"),
             // These are meant for other commands.
             ("CONNECT", &dead),

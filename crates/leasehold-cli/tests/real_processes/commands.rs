@@ -63,9 +63,7 @@ fn agent(dir: &Path, host: usize, clock_error: i64) -> Command {
     }
     let mut command = Command::new(env!("CARGO_BIN_EXE_leasehold"));
     command.args(["agent", "--name", &name, "--listen", &address, "--founder", &founders.join(",")]);
-    command
-        .args(["--ttl", "2s", "--memory-ttl-max", "1ms", "--danger-plaintext", "--data-dir"])
-        .arg(data_dir);
+    command.args(["--ttl", "2s", "--danger-holders-gone", "--danger-plaintext", "--data-dir"]).arg(data_dir);
     command
 }
 

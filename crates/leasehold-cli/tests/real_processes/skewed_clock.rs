@@ -64,7 +64,7 @@ pub(crate) fn run_agent(settings: &str) -> ! {
             .clock(clock)
             .ttl(Duration::from_secs(2))
             // As `leasehold agent` beside it, because all agents need the same timing.
-            .memory_ttl_max(Duration::from_millis(1))
+            .danger_holders_gone()
             .danger_plaintext();
         match ApplyLog::append_to(apply_log).unwrap().record(agent).start().await {
             Ok(agent) => {

@@ -57,7 +57,7 @@ pub(super) fn with_discovery(
 }
 
 /// Adds the agents that only a secondary host leads to, if they know a cluster or may form one by a list of their own. No other answer
-/// counts there, and neither does silence.
+/// counts there.
 pub(super) fn add_secondary(
     contacts: &mut Contacts,
     own: &Introduction,

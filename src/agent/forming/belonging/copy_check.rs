@@ -6,6 +6,7 @@ use super::{
     Context, Streak,
     protocol::{Question, StoredCluster},
     reasons::{Hindrances, Wait, WaitFor},
+    voters::Voters,
 };
 use crate::{error::StartError, rpc::DirectoryEvidence, runtime::injected_bug::injected, types::NodeId};
 
@@ -34,7 +35,7 @@ pub(crate) struct Directory {
     pub(crate) has_commands: bool,
     /// Whether the log lists other members. Without a log, whether the settings list other agents.
     pub(crate) has_others: bool,
-    pub(crate) voters: BTreeSet<NodeId>,
+    pub(crate) voters: Voters,
 }
 
 /// The answer to [`Question::CheckDirectory`].
@@ -139,6 +140,7 @@ impl CopyCheck {
     /// is of no use, and all that answered may have missed its last start.
     fn has_enough(&self, answers: &[DirectoryEvidence]) -> bool {
         let Directory { node, has_cluster, voters, .. } = &self.directory;
+        let voters = &voters.members.keys().copied().collect::<BTreeSet<NodeId>>();
         if !has_cluster || voters.iter().eq([node]) {
             return true;
         }

@@ -1,9 +1,6 @@
 //! [`Founders`]: the agents with discovery that form a cluster, and which of them vote.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{kinship::View, whole_round::WholeRound};
 use crate::{
@@ -49,11 +46,5 @@ impl Founders {
 
     pub(crate) fn voters(&self) -> &BTreeSet<NodeId> {
         &self.voters
-    }
-
-    /// The longest ttl that one of them allows. The cluster before may have had that setting.
-    pub(super) fn longest_ttl(&self) -> Duration {
-        let voting = self.members.values().filter(|member| !member.learner_only);
-        Duration::from_millis(voting.map(|member| member.ttl_max_ms).max().unwrap_or(0))
     }
 }

@@ -22,7 +22,6 @@ use super::{
     newcomer::Founding,
     protocol::{Action, Commitment, Event, Loss, Notice, Pause, Question},
     reasons::{Hindrance, Hindrances, WaitFor},
-    round::ListKind,
     seeking::Seeking,
 };
 use crate::{
@@ -92,9 +91,8 @@ impl Joining {
     pub(super) fn handle(&mut self, context: &mut Context, event: Event) -> Transition {
         let can_start_over = context.rules.can_forget(false);
         match event {
-            Event::Agreed { are_all_in_memory, has_older_release } => {
-                context.stance.may_give_way =
-                    are_all_in_memory && !has_older_release && context.rules.list == ListKind::Hints;
+            Event::Agreed => {
+                context.stance.may_give_way = context.rules.forms_provisional_clusters();
                 context.proceed()
             }
             // The other founders have the same list and a cluster. So this founder has lost its data, or keeps none.

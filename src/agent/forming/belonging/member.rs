@@ -68,6 +68,8 @@ pub(super) struct MemberState {
     without_members: Streak,
     recovery: RecoveryWatch,
     conflict: Option<Conflict>,
+    /// Since a round has shown a provisional cluster.
+    provisional: Option<Streak>,
 }
 
 impl MemberState {
@@ -84,11 +86,17 @@ impl MemberState {
             without_members: Streak::default(),
             recovery: RecoveryWatch::default(),
             conflict: None,
+            provisional: None,
         }))
     }
 
     pub(super) fn conflict(&self) -> Option<ClusterId> {
         self.conflict.as_ref().map(|conflict| conflict.cluster)
+    }
+
+    /// Whether the agent names its cluster to all agents in its settings, so that they can call back.
+    pub(super) fn knows_other_cluster(&self) -> bool {
+        self.conflict.is_some() || self.provisional.is_some()
     }
 
     pub(super) fn has_conflict_with_strangers(&self) -> bool {
@@ -129,10 +137,20 @@ impl MemberState {
         };
 
         // The larger tokens win. Only if no newer cluster has a leader, a provisional one gives way to an older one.
-        // Both rules need another cluster that is known to be of this fleet. So neither applies with a fixed list: such
+        // The first rule needs a cluster that is known to be of this fleet. So it doesn't apply with a fixed list: such
         // an agent has no discovery name by which it could know that (`kinship.rs`).
         let newer = newer_clusters(view, cluster, &node);
         let mut loss = succession::replacement(&newer).or_else(|| self.give_way(context, view, &node));
+        if context.rules.is_durable
+            && succession::has_outlived_founders(context, view, self.cluster, &node.voters)
+        {
+            loss = loss.or(Some(Loss::MajorityEnded));
+        }
+
+        self.provisional.take_if(|seen| seen.length(context.now) >= CONFLICT_MEMORY);
+        if newer.iter().any(|seen| seen.is_provisional) {
+            self.provisional = Some(Streak::since(context.now));
+        }
 
         // Each cluster that may follow this one must wait for its leases.
         let mut reports = if loss.is_none() && node.has_leader {
@@ -154,7 +172,10 @@ impl MemberState {
         }
 
         if let Some(loss) = loss {
-            context.contacts.remember(None, node.members);
+            // No fixed list may lead to the next cluster.
+            let successor = loss.successor().into_iter().flat_map(|successor| view.members_of(successor));
+            let successor = successor.map(|(host, _)| host.clone());
+            context.contacts.remember(None, node.members.into_iter().chain(successor));
             return context.give_up(whole, loss, reports);
         }
         if reports.is_empty() {
@@ -177,7 +198,8 @@ impl MemberState {
             return None;
         }
 
-        let (tokens_above, cluster) = succession::newest_working_cluster(view, self.cluster)?;
+        let working = succession::newest_working_cluster(context, view, self.cluster)?.known;
+        let tokens_above = working.tokens_above?;
 
         // Storage may have seen the same token as this agent, and would refuse the other cluster's. Then only this one is of use.
         let has_seen_later_token =
@@ -187,7 +209,7 @@ impl MemberState {
             return None;
         }
 
-        Some(Loss::GaveWay(cluster))
+        Some(Loss::GaveWay(working.id))
     }
 
     /// The error that the start would have given, if the other cluster had answered then (`opening.rs`).
@@ -379,8 +401,10 @@ fn reports_to_possible_successors(
     let interval = succession::report_interval(context);
     let mut reports = Vec::new();
     for seen in newer {
-        // That cluster may be of another fleet, and only have the former address of a member.
-        if seen.verdict == Verdict::Plausible {
+        // That cluster may be of another fleet, and only have the former address of a member. But founders at an
+        // address of a fixed list are about to give way.
+        let gives_way = seen.is_provisional && !context.rules.has_discovery();
+        if seen.verdict == Verdict::Plausible && !gives_way {
             continue;
         }
         // A cluster without a leader may get one before the next report, and this one may grant its first lease until then.

@@ -54,7 +54,7 @@ use self::{
     newcomer::Founding,
     opening::Opening,
     protocol::{Action, Event, Loss, Meeting, Pause, Question, Report},
-    reasons::{Hindrance, StartRefusal},
+    reasons::{Hindrance, Hindrances, StartRefusal, failed},
     rollout::RolloutGate,
     round::{ListKind, Round},
     round_calls::{Members, RoundCalls, Situation},
@@ -68,6 +68,7 @@ use crate::{
     config::Timing,
     error::StartError,
     rpc::Introduction,
+    runtime::injected_bug::injected,
     types::{ClusterId, Moment, Token, limits::FOUNDERS_MAX},
 };
 
@@ -78,12 +79,11 @@ const DOUBT_ELECTIONS: u32 = 20;
 #[derive(Debug, Default)]
 pub(crate) struct Rules {
     pub(crate) list: ListKind,
-    /// The founders, or the members to join, of a [fixed list](ListKind::Fixed). Without this agent.
+    /// The founders, or the members to join. Without this agent.
     pub(crate) fixed_addresses: Vec<String>,
     pub(crate) founding: Founding,
     pub(crate) is_durable: bool,
-    /// Inside one process, no earlier cluster has leases.
-    pub(crate) is_in_process: bool,
+    pub(crate) skips_bootstrap_wait: bool,
     pub(crate) fixed_membership: bool,
     pub(crate) voters_max: usize,
     pub(crate) timing: Timing,
@@ -101,6 +101,20 @@ impl Rules {
     /// Whether it is a fixed list that needs no samples.
     fn has_short_list(&self) -> bool {
         !self.has_discovery() && self.fixed_addresses.len() <= FOUNDERS_MAX
+    }
+
+    /// The founders and the members to join that have not answered in this round, and why.
+    fn silent_in_settings(&self, round: &Round) -> Hindrances {
+        let mut silent = failed(&round.silent);
+        silent.extend(round.useless_hints.clone());
+        silent.retain(|host, _| self.fixed_addresses.contains(host));
+        silent
+    }
+
+    /// Whether a cluster that this agent forms gives way during its bootstrap wait (`succession.rs`).
+    fn forms_provisional_clusters(&self) -> bool {
+        injected!(NewClusterNeverGivesWay => return false);
+        self.founding == Founding::AsFounder && !self.skips_bootstrap_wait
     }
 
     /// Whether a member has nothing of its cluster that must survive it. With discovery, that is so until its data directory has an
@@ -279,12 +293,12 @@ impl Belonging {
     pub(crate) fn begin_round(&mut self, now: Moment, situation: Situation) -> RoundCalls {
         self.context.now = now;
         let asker = self.asker(situation.members.as_ref());
-        let has_conflict = self.conflict().is_some();
-        let mut calls = round_calls::choose(&mut self.context, situation, asker, has_conflict);
+        let knows_other_cluster = matches!(&self.state, State::Member(state) if state.knows_other_cluster());
+        let mut calls = round_calls::choose(&mut self.context, situation, asker, knows_other_cluster);
 
         // A fleet calls back whoever names another cluster, and would give up for the larger tokens of an agent that was tried alone.
         let may_be_trial = match &self.state {
-            State::Opening(state) => state.is_alone_with_list,
+            State::Opening(state) => state.is_alone_with_list && !self.context.rules.has_discovery(),
             State::Member(state) => state.has_conflict_with_strangers(),
             _ => false,
         };
@@ -346,7 +360,13 @@ impl Belonging {
         {
             return Vec::new();
         }
-        round.listing.secondary.iter().filter(|host| !round.agents.contains_key(*host)).cloned().collect()
+
+        // Firewalls often open only IPv4, so an agent that has answered there speaks for its other addresses.
+        let mut hosts = round.listing.secondary.clone();
+        for agent in round.agents.values().chain([view.own]) {
+            hosts.retain(|host| !agent.secondary_hosts.contains(host));
+        }
+        hosts.into_iter().filter(|host| !round.agents.contains_key(host)).collect()
     }
 
     /// Takes the answers from those hosts.

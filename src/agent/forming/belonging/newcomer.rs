@@ -7,10 +7,11 @@
 //! - **by a survivor,** on the same conditions with a majority of the expected number, if other agents have replaced a majority of the
 //!   voters that it knew (`voters.rs`). Silence isn't enough: otherwise a voter that is cut off and one new agent would form a second cluster. The survivor is
 //!   the coordinator;
-//! - **by command,** if no agent of the fleet that answers knows a cluster. The agent that got the command is the coordinator.
+//! - **by command,** with any number of agents, on the same conditions for the listed hosts. The agent that got the command is the
+//!   coordinator.
 //!
 //! With only hints, nothing is listed, so a cluster forms only by command, or by founders. Both wait until the hints of every peer that
-//! answers have settled, and none of them knows of a cluster.
+//! answers have settled, and none of them knows of a cluster. A silent hint blocks nothing, but a silent member to join does.
 //!
 //! Then the promises of `forming/bootstrap.rs` decide. Every agent that took part promises, also those that won't vote.
 //! So two listings with a common agent form at most one cluster.
@@ -23,7 +24,7 @@
 //! The assumption: a listing that has an agent also has every running agent that knows a cluster, or was started earlier. It may be
 //! late for new agents, which join nothing until discovery lists their own address. It may have agents that have ended.
 //!
-//! A cluster that forms by itself has the promise of every listed agent, and an agent that knows a cluster promises nothing. So no
+//! A new cluster has the promise of every listed agent, and an agent that knows a cluster promises nothing. So no
 //! member of an older cluster runs, or it has forgotten that cluster, which is the same as a crash. The older cluster's last
 //! renewal was before the promises, and none of its leases is longer than `ttl_max` (`fleet/ttl_limit.rs`). The new cluster grants nothing
 //! for that long. Its tokens start above the present time (`fleet/first_token.rs`).
@@ -35,8 +36,9 @@
 //! If each answer of the name service has only some of the hosts, the listing is the union of many answers of many agents
 //! (`fleet/answers.rs`). Then the assumption is only probable.
 //!
-//! A listing lacks the IPv6 addresses of a name that also has IPv4 addresses, and a cluster may run only there. So those are asked as
-//! well. But a silent one blocks nothing, because firewalls often open only IPv4.
+//! A listing lacks the IPv6 addresses of a name that also has IPv4 addresses, and a cluster may run only there. So those must answer
+//! as well, unless their port is closed, or they belong to an agent that has answered over IPv4. A lookup counts as failed if the
+//! query for one kind of record has (`transport/dual_stack.rs`).
 //!
 //! Beyond the assumptions there can be two clusters. The tokens of the newer one are larger, so storage that checks them rejects the
 //! older one's holders, and the older one stops when they meet (`member.rs`).
@@ -45,7 +47,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use super::{
     founders::Founders,
-    kinship::{Kinship, SeenCluster, Verdict, View, share_a_name},
+    kinship::{Kinship, SeenCluster, Verdict, View, has_complete_list, share_a_name},
     reasons::{Hindrance, Hindrances, Wait, WaitFor, failed},
     succession::{OwnCluster, is_newer, members_of, strays, wait_for_provisional},
     voters::Voters,
@@ -101,6 +103,8 @@ pub(crate) struct Newcomer<'a> {
     /// The voters of the cluster that this agent has forgotten.
     pub(crate) survived: Option<&'a Voters>,
     pub(crate) founding: Founding,
+    /// The members to join in the settings that have not answered.
+    pub(crate) silent_in_settings: Hindrances,
     /// From where a member of any cluster calls this agent, and its description.
     pub(crate) caller: Option<(String, Hindrance)>,
 }
@@ -287,6 +291,11 @@ impl Newcomer<'_> {
             return Some(WaitFor::CommandAtOtherAgent.into());
         }
 
+        let in_the_way = self.hosts_in_the_way();
+        if !in_the_way.is_empty() {
+            return Some(WaitFor::ListedAgents.at(in_the_way));
+        }
+
         // The hints of another peer may lead to a cluster, and so may those that are still on their way.
         let hesitating = round.agents.iter().filter(|(_, agent)| !agent.is_ready_to_form());
         let hesitating = map_of(hesitating.map(|(host, _)| (host.clone(), Hindrance::NotReadyToForm)));
@@ -341,7 +350,7 @@ impl Newcomer<'_> {
         None
     }
 
-    /// A command would form a second cluster if a silent agent has one. Hints are often silent, so they show nothing.
+    /// A command would fail while a listed agent is silent. Hints are often silent, so they show nothing.
     fn wait_for_command(&self) -> Wait {
         let round = self.view.round;
         let reason = if !round.listing.is_complete() {
@@ -349,14 +358,19 @@ impl Newcomer<'_> {
         } else if round.silent.is_empty() {
             WaitFor::Command
         } else {
-            WaitFor::SilentAgents { has_had_cluster: round.former_cluster.is_some() }
+            WaitFor::ListedAgents
         };
         reason.at(self.missing_agents())
     }
 
-    /// The names and hosts that keep a cluster from forming by itself, and why.
+    /// The names and hosts that keep a cluster from forming, by itself or by command, and why. Silence is no consent.
     fn hosts_in_the_way(&self) -> Hindrances {
+        injected!(InitIgnoresSilence => if self.is_commanded { return Hindrances::new() });
         let View { own, round } = self.view;
+        if !round.listing.is_complete() {
+            return self.silent_in_settings.clone();
+        }
+
         let mut failures = failed(&round.listing.failures);
         let silent = failed(&round.silent);
         injected!(FormsWithoutListedAgent => let silent = if silent.len() == 1 { Hindrances::new() } else { silent });
@@ -374,10 +388,7 @@ impl Newcomer<'_> {
     /// Whether the voters that this agent has survived can't be a majority any more.
     fn has_seen_voters_replaced(&self) -> bool {
         injected!(FormsWithoutEvidence => return true);
-        let View { own, round } = self.view;
-        let everybody = round.agents.values().chain([own]);
-        let running = everybody.map(|agent| (&agent.member.agent, &agent.member.addr, agent.node));
-        self.survived.is_some_and(|voters| voters.are_replaced_by(running))
+        self.survived.is_some_and(|voters| voters.are_replaced_in(self.view))
     }
 
     /// Why the agent at this host can't be in a new cluster with this one.
@@ -404,12 +415,17 @@ impl Newcomer<'_> {
         }
     }
 
-    /// Why another agent doesn't agree that a cluster forms by itself now.
+    /// Why another agent doesn't agree that a cluster forms now.
     fn disagreement(&self, agent: &Introduction) -> Option<Hindrance> {
         injected!(FormsWithoutListedAgent => return None);
         let View { own, round } = self.view;
-        if agent.expect.is_none() && !agent.member.learner_only {
+        if agent.expect.is_none() && !agent.member.learner_only && !self.is_commanded {
             return Some(Hindrance::NoExpectedNumber);
+        }
+
+        // A peer with only hints lists nothing, so it has no say in a command.
+        if self.is_commanded && !has_complete_list(agent) {
+            return None;
         }
 
         // With other names, only the same hosts show that it is the same fleet.

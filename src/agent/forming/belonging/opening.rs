@@ -9,7 +9,8 @@
 //! 3. **The directory is no old copy** (`copy_check.rs`).
 //!
 //! The third may take any time, so the rounds for the second go on beside it, and one more follows a wait. A fixed list
-//! needs no round unless the directory is such a recovery, or a later generation has refused the check.
+//! needs no round unless the directory is such a recovery, most voters are in memory, or a later generation has refused
+//! the check.
 //!
 //! # When all agents start at once
 //!
@@ -29,10 +30,13 @@
 //!
 //! # The only member of a cluster
 //!
-//! Such an agent is a quorum by itself. If it was tried alone, and is now told to join others, both clusters would grant. So it asks its
-//! fixed list once, and refuses to start if another cluster works there. It gives nothing up, because the address may have passed to a
-//! stranger. Nor does it wait for a silent address, because its cluster may be a real one that has shrunk. If a cluster answers there
+//! Such an agent is a quorum by itself. If it was tried alone, and is now told to join others, both clusters would grant. So it asks the
+//! founders or the members to join in its settings, and waits while one of them is silent. With a fixed list, it refuses to start if
+//! another cluster works there. It gives nothing up, because the address may have passed to a stranger. If a cluster answers there
 //! later, the agent stops (`member.rs`).
+//!
+//! A quorum of several directories waits for no silent address: one dead machine would block each restart. Nor does a disaster
+//! recovery at its first start, whose operator has vouched that the others are gone.
 
 use std::time::Duration;
 
@@ -95,7 +99,7 @@ pub(super) struct Opening {
     awaits_hints: bool,
     unsettled: Streak,
     recovery: RecoveryWatch,
-    /// Whether the agent is the only member of its cluster, and has a fixed list of others.
+    /// Whether the agent is the only member of its cluster, and has others in its settings.
     pub(super) is_alone_with_list: bool,
     /// Since the agent has first met a running member of a cluster whose leader would refuse this start.
     other_election: Streak,
@@ -115,6 +119,8 @@ impl Opening {
         context.stance = Stance {
             may_forget: context.rules.can_forget(directory.as_ref().is_some_and(|it| it.has_commands)),
             looks_for_cluster: has_discovery && context.rules.founding == Founding::AsFounder,
+            may_give_way: context.rules.forms_provisional_clusters()
+                && directory.as_ref().is_some_and(|it| it.has_promised && !it.has_commands),
             ..Stance::default()
         };
         if let Some(empty) = directory.as_ref().filter(|it| !it.has_log) {
@@ -138,7 +144,7 @@ impl Opening {
         if let Some(stored) = stored {
             state.set_stored(context, stored);
         }
-        if has_discovery || state.is_unused_recovery() || state.is_alone_with_list {
+        if has_discovery || state.stored.is_some() || state.is_alone_with_list {
             context.ask(Pause::None, Question::Meet);
             return Some(State::Opening(state));
         }
@@ -157,7 +163,7 @@ impl Opening {
     }
 
     pub(super) fn needs_whole_round(&self) -> bool {
-        self.is_alone_with_list || self.stored.is_some() && !self.awaits_hints
+        (self.is_alone_with_list || self.stored.is_some()) && !self.awaits_hints
     }
 
     /// Whether a disaster recovery has written the directory, and its agent has not led since. Such a directory may be
@@ -267,6 +273,10 @@ impl Opening {
             return Some(Obstacle::Lost(loss, Vec::new()));
         }
 
+        if succession::has_outlived_founders(context, view, stored.id, &voters) {
+            return Some(Obstacle::Lost(Loss::MajorityEnded, Vec::new()));
+        }
+
         // The rules below rely on what no agent has said, and a further hint may lead to one that says it.
         if let Some(wait) = wait_for_hints {
             return Some(Obstacle::Wait(wait));
@@ -315,21 +325,31 @@ impl Opening {
         None
     }
 
-    /// `Ok(None)` if the fixed list shows no other cluster that works.
+    /// `Ok(None)` if the agents in the settings show that no other cluster works there.
     fn refuse_only_member(&mut self, context: &Context, view: View<'_>) -> Result<Option<Wait>, StartError> {
         let own = match view.own.cluster {
             Some(own) if self.is_alone_with_list => own.id,
             _ => return Ok(None),
         };
-        let listed = succession::listed_unrelated_clusters(view, own);
 
+        // With hints, the larger tokens decide between the two clusters.
+        let mut listed = succession::listed_unrelated_clusters(view, own);
+        listed.retain(|_| !context.rules.has_discovery());
         if let Some(working) = listed.iter().find(|seen| seen.known.has_leader) {
             let refusal = StartRefusal::OnlyMember { own, hosts: working.addresses() };
             return Err(refusal.into_error(working.known.id));
         }
 
+        if let Some(wait) = succession::wait_for_provisional(&listed) {
+            return Ok(Some(wait));
+        }
         if self.awaits_election(context, view, &listed) {
             return Ok(Some(WaitFor::ElectionOfListedCluster.at(succession::members_of(&listed))));
+        }
+
+        let silent = context.rules.silent_in_settings(view.round);
+        if !silent.is_empty() && !self.is_unused_recovery() {
+            return Ok(Some(WaitFor::AgentsInSettings.at(silent)));
         }
         Ok(None)
     }

@@ -13,7 +13,7 @@ use super::{
 use crate::{
     error::StartError,
     rpc::{InitReply, Introduction, StatusReport},
-    types::{ClusterId, Moment, NodeId, Token},
+    types::{ClusterId, Moment, Token},
 };
 
 /// A step of the node's start, or an answer.
@@ -22,8 +22,8 @@ pub(crate) enum Event {
     Opened {
         /// `None` in memory.
         directory: Option<Directory>,
-        /// With a fixed list, it is read only for an [unused recovery](Directory::is_unused_recovery), or
-        /// [when it is needed](CheckAnswers::outdated).
+        /// With a fixed list, it is read only for an [unused recovery](Directory::is_unused_recovery), if most voters
+        /// are in memory, or [when it is needed](CheckAnswers::outdated).
         stored: Option<StoredCluster>,
     },
     /// Its Raft node exists, and is silent.
@@ -40,11 +40,7 @@ pub(crate) enum Event {
         is_of_founders: bool,
     },
     /// The founders have a plan.
-    Agreed {
-        are_all_in_memory: bool,
-        /// Whether one of them knows no provisional clusters.
-        has_older_release: bool,
-    },
+    Agreed,
     NotAgreed {
         error: StartError,
         has_promised: bool,
@@ -103,7 +99,7 @@ pub(crate) struct RunningNode {
     pub(crate) last_token: Option<Token>,
     /// The largest token of earlier clusters that the agent has seen.
     pub(crate) seen_token: Option<Token>,
-    pub(crate) voters: BTreeSet<NodeId>,
+    pub(crate) voters: Voters,
     /// The addresses of all members.
     pub(crate) members: Vec<String>,
 }
@@ -112,7 +108,7 @@ pub(crate) struct RunningNode {
 pub(crate) enum Formation {
     /// All founders have promised to join this cluster.
     Promised(ClusterId),
-    /// There is no plan of this agent: a founder was silent, or another coordinator came first.
+    /// There is no plan of this agent: a founder was silent, a lookup has failed, or another coordinator came first.
     NotPlanned,
     /// A promise is missing.
     Abandoned,
@@ -195,10 +191,7 @@ pub(crate) enum Question {
     /// Talks to the other founders until they have a plan.
     Agree,
     /// Creates a plan, and collects the promises.
-    Form {
-        founders: Founders,
-        grants_in: Duration,
-    },
+    Form(Founders),
     /// Asks the agent at this address for its status.
     Status(String),
     /// The same for the contacts.

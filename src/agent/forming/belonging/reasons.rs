@@ -36,6 +36,7 @@ pub(crate) enum WaitFor {
     VerdictOnTwin,
     SilentSuccessor,
     ElectionOfListedCluster,
+    AgentsInSettings,
 
     // A member without a leader.
     DurableVoters,
@@ -55,6 +56,7 @@ pub(crate) enum WaitFor {
     ClusterOfCaller { beside: Option<Box<WaitFor>> },
     ClusterOfFounders,
     WholeRound,
+    WholeAnswer,
     ListedAgents,
     ExpectedAgents { found: u64, expect: u64 },
     SteadyListing(Duration),
@@ -63,7 +65,6 @@ pub(crate) enum WaitFor {
     Command,
     CommandWithHints,
     CommandAtOtherAgent,
-    SilentAgents { has_had_cluster: bool },
     ReadyPeers,
 
     // An agent with a fixed list.

@@ -38,8 +38,7 @@ pub(crate) struct Situation {
 impl Situation {
     /// Whether the agent may form or reopen a cluster although a host is silent. A newcomer with a complete list waits for each host.
     fn may_decide_without_silent_host(&self) -> bool {
-        let awaits_all_hosts = self.listing.is_complete() && self.listing.secondary.is_empty();
-        self.members.is_none() && (self.has_cluster || !awaits_all_hosts)
+        self.members.is_none() && (self.has_cluster || !self.listing.is_complete())
     }
 }
 
@@ -99,7 +98,7 @@ pub(super) fn choose(
     context: &mut Context,
     mut situation: Situation,
     asker: Option<Asker>,
-    has_conflict: bool,
+    knows_other_cluster: bool,
 ) -> RoundCalls {
     let mut needed = std::mem::take(&mut situation.local_hosts);
     let own_host = needed.first().unwrap_or(&situation.own_address).clone();
@@ -114,7 +113,7 @@ pub(super) fn choose(
     let mut calls = if context.rules.has_discovery() {
         with_discovery(context, situation, asker)
     } else {
-        with_fixed_list(context, situation, has_conflict)
+        with_fixed_list(context, situation, knows_other_cluster)
     };
     let Some(asker) = asker else { return calls };
 
@@ -180,7 +179,7 @@ fn with_discovery(context: &mut Context, situation: Situation, asker: Option<Ask
 }
 
 /// The same for founders, or members to join.
-fn with_fixed_list(context: &mut Context, situation: Situation, has_conflict: bool) -> RoundCalls {
+fn with_fixed_list(context: &mut Context, situation: Situation, knows_other_cluster: bool) -> RoundCalls {
     let needs_quick_answers = situation.may_decide_without_silent_host();
     let listed: BTreeSet<String> = context.rules.fixed_addresses.iter().cloned().collect();
     let callers = context.contacts.callers();
@@ -199,7 +198,7 @@ fn with_fixed_list(context: &mut Context, situation: Situation, has_conflict: bo
             }
 
             // Listed agents that are no members have usually ended.
-            if has_conflict {
+            if knows_other_cluster {
                 named.extend(&listed - &known);
             } else if context.contacts.is_rare_turn(context.now) {
                 unnamed.extend(&listed - &known);

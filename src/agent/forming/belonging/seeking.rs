@@ -11,7 +11,6 @@ use std::{collections::BTreeSet, time::Duration};
 
 use super::{
     Context, State, Streak, Transition,
-    founders::Founders,
     joining::Joining,
     kinship::{Kinship, Verdict, View, has_complete_list},
     listed::Readiness,
@@ -66,7 +65,7 @@ impl Seeking {
             // The coordinator still needs the promises of the others.
             Event::Promised { is_of_founders: true } => Joining::agree(context),
             Event::Promised { is_of_founders: false } => context.proceed(),
-            Event::Agreed { .. } | Event::NotAgreed { error: StartError::AlreadyBootstrapped { .. }, .. } => {
+            Event::Agreed | Event::NotAgreed { error: StartError::AlreadyBootstrapped { .. }, .. } => {
                 context.ask(Pause::For(FOUNDER_PAUSE), Question::Agree);
                 None
             }
@@ -109,7 +108,8 @@ impl Seeking {
             Decision::Form(founders) => match self.wait_for_turn(context, view, is_commanded) {
                 Some(wait) => context.act(Action::Wait(wait)),
                 None => {
-                    form(context, founders, is_commanded);
+                    context.stance.is_forming = true;
+                    context.ask_only(Question::Form(founders));
                     return None;
                 }
             },
@@ -146,6 +146,7 @@ impl Seeking {
             steady_for: self.steady.length(context.now),
             survived: context.survived.as_ref(),
             founding: context.rules.founding,
+            silent_in_settings: context.rules.silent_in_settings(round),
             caller: context.contacts.calling_member(context.now),
         };
         context.stance.readiness = readiness(&newcomer);
@@ -256,13 +257,4 @@ fn allow_founding(context: &mut Context, is_allowed: bool) {
     } else if was_allowed && !is_allowed {
         context.ask_only(Question::Promise);
     }
-}
-
-fn form(context: &mut Context, founders: Founders, is_commanded: bool) {
-    let awaited =
-        if is_commanded || context.rules.is_in_process { Duration::ZERO } else { founders.longest_ttl() };
-    injected!(FleetSkipsWait => let awaited = Duration::ZERO);
-    let grants_in = context.rules.timing.clock_drift_max.lengthen(awaited);
-    context.stance.is_forming = true;
-    context.ask_only(Question::Form { founders, grants_in });
 }

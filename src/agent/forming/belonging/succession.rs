@@ -26,13 +26,16 @@
 //!
 //! # A provisional cluster
 //!
-//! Founders in memory form a cluster at each start at which their hints lead to none. Say that the founders a, b and c
-//! restart out of reach of d, e and f, which joined later and keep the cluster working. The empty cluster of a, b and c
-//! is the newer one, and would end the leases of the working one for nothing.
+//! Founders without data form a cluster, whichever other agents run. Say that the durable founder a returns with a new
+//! disk, while b and c, which joined later, keep the cluster working. The empty cluster of a is the newer one. It would
+//! end the leases of the working one for nothing, or with fixed lists run beside it for good.
 //!
-//! So a cluster of such founders is *provisional* until it has a token: no storage has seen anything of it, and it
-//! gives way to a cluster that works. With a complete list it doesn't: the working cluster could be one of old
-//! directories, whose tokens the storage has long passed.
+//! So a cluster of founders is *provisional* until it has a token: no storage has seen anything of it, and it gives way
+//! to a cluster that works. A fleet's cluster doesn't: the working one could be that of old directories, whose tokens
+//! the storage has long passed.
+//!
+//! With fixed lists, no name shows that both clusters are of one fleet. But a member calls only the addresses in its
+//! membership and in its own settings, so a working cluster that calls a founder is that founder's.
 //!
 //! **Invariant: the provisional cluster and the working one never both give up.**
 //!
@@ -41,7 +44,12 @@
 //! - Only its leader gives way, and only while it has neither stored nor proposed that entry. The remaining members may
 //!   elect another leader, which gives way in turn. Meanwhile the reports of the working cluster keep the provisional
 //!   one in its bootstrap wait.
-//! - A cluster is provisional only if no founder has release 0.1.3 or an older one, which doesn't know these rules.
+//!
+//! # A cluster that has ended with its founders
+//!
+//! Founders in memory have most of the votes (`membership/planner/founders_majority.rs`), so their restart ends the
+//! cluster. An agent in memory then forgets it (`member.rs`). A durable agent would wait for ever, so it follows the
+//! founders, too: see [`has_outlived_founders`].
 //!
 //! # A later generation
 //!
@@ -83,8 +91,10 @@ use std::{collections::BTreeSet, time::Duration};
 use super::{
     Context, Streak,
     kinship::{SeenCluster, Verdict, View},
+    newcomer::Founding,
     protocol::{Loss, Report},
     reasons::{Hindrance, Hindrances, Stray, Wait, WaitFor},
+    voters::Voters,
     whole_round::WholeRound,
 };
 use crate::{
@@ -158,10 +168,42 @@ pub(super) fn replacement(newer: &[SeenCluster<'_>]) -> Option<Loss> {
     Some(Loss::Replaced(successor.known.id))
 }
 
-/// The cluster to which a provisional one gives way: the one with the largest tokens. Returns a token below its next one, and its id.
-pub(super) fn newest_working_cluster(view: View<'_>, own: ClusterId) -> Option<(Token, ClusterId)> {
-    let working = other_clusters(view, own).into_iter().filter(SeenCluster::can_take_over);
-    working.filter_map(|seen| Some((seen.known.tokens_above?, seen.known.id))).max()
+/// The cluster to which a provisional one gives way: the working one with the largest tokens.
+pub(super) fn newest_working_cluster<'a>(
+    context: &Context,
+    view: View<'a>,
+    own: ClusterId,
+) -> Option<SeenCluster<'a>> {
+    let has_fixed_list = !context.rules.has_discovery();
+    let mut working = other_clusters(view, own);
+    working.retain(|seen| seen.can_take_over() || has_fixed_list && seen.known.has_leader);
+    working.into_iter().max_by_key(|seen| (seen.known.tokens_above, seen.known.id))
+}
+
+/// Whether this agent has joined founders in memory, and they have started again without the cluster.
+pub(super) fn has_outlived_founders(
+    context: &Context,
+    view: View<'_>,
+    own: ClusterId,
+    voters: &Voters,
+) -> bool {
+    let rules = &context.rules;
+    if has_leader(view, own) || !voters.are_mostly_in_memory() || !voters.are_replaced_in(view) {
+        return false;
+    }
+
+    // The votes in memory may be those of joiners, beside a durable founder. Then a disaster recovery may need this
+    // directory. Settings that name no founders can't tell, so the founders' next cluster must show it.
+    match rules.founding {
+        Founding::AsFounder => false,
+        Founding::ByOthers => voters
+            .members
+            .values()
+            .all(|voter| voter.in_memory || !rules.fixed_addresses.contains(&voter.addr)),
+        Founding::WithoutFounders => {
+            !rules.has_discovery() && !listed_unrelated_clusters(view, own).is_empty()
+        }
+    }
 }
 
 /// The agents of this cluster that have answered, and this one.
@@ -206,7 +248,7 @@ impl RecoveryWatch {
         context: &Context,
         whole: WholeRound<'_>,
         own: OwnCluster,
-        voters: &BTreeSet<NodeId>,
+        voters: &Voters,
     ) -> Recovery {
         let view = whole.view();
         let mut later = later_generations(view, own);
@@ -215,7 +257,8 @@ impl RecoveryWatch {
         // An older release doesn't say whether it runs.
         let running = members(view, own.id).filter(|it| it.standing.is_none_or(|it| it.is_running));
         let running: BTreeSet<NodeId> = running.map(|member| member.node).collect();
-        let may_elect = 2 * voters.intersection(&running).count() > voters.len();
+        let may_elect =
+            2 * voters.members.keys().filter(|voter| running.contains(voter)).count() > voters.members.len();
 
         // If the time is running, an earlier round has shown the later generation. One missed answer of that generation
         // doesn't restart the time.

@@ -32,6 +32,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::kinship::View;
 use crate::{raft::Member, types::NodeId};
 
 /// The voters of a cluster, as one member knows them.
@@ -70,6 +71,11 @@ impl Sightings {
 }
 
 impl Voters {
+    /// Whether a restart of all agents would leave no majority.
+    pub(crate) fn are_mostly_in_memory(&self) -> bool {
+        !self.members.is_empty() && self.lack_majority(|_, voter| voter.in_memory)
+    }
+
     /// Whether so many voters are replaced or absent that no majority is left.
     pub(crate) fn have_probably_ended(&self, sightings: &Sightings) -> bool {
         self.lack_majority(|node, voter| sightings.has_ended(node, voter))
@@ -94,6 +100,12 @@ impl Voters {
         let is_new_name = |name: &String| self.members.values().all(|other| other.agent != *name);
         sightings.durable.values().any(|name| *name == voter.agent)
             || sightings.durable.get(&voter.addr).is_some_and(is_new_name)
+    }
+
+    /// The same as [`are_replaced_by`](Self::are_replaced_by) for the agents in this round.
+    pub(super) fn are_replaced_in(&self, View { own, round }: View<'_>) -> bool {
+        let everybody = round.agents.values().chain([own]);
+        self.are_replaced_by(everybody.map(|agent| (&agent.member.agent, &agent.member.addr, agent.node)))
     }
 
     /// Whether too few voters are left by replacements alone, if agents with these names, addresses and node ids run.

@@ -11,6 +11,7 @@ use crate::{
             belonging::{
                 founders::Founders,
                 protocol::{Event, Formation},
+                reasons::{WaitFor, failed},
             },
             bootstrap::{BootstrapRequest, FleetPlan, REQUEST_TIMEOUT, send_request},
         },
@@ -20,8 +21,8 @@ use crate::{
     error::StartError,
     lease::{slow_link_allowance, try_call_once},
     rpc::Call,
-    runtime,
-    types::{ClusterId, NodeId},
+    runtime::{self, injected_bug::injected},
+    types::ClusterId,
 };
 
 impl Driver {
@@ -32,30 +33,32 @@ impl Driver {
 
     pub(super) async fn agree(&self) -> Event {
         match self.bootstrapper.agree_on_plan(&*self.transport, &*self.settings.clock, &self.progress).await {
-            Ok(plan) => {
-                let are_all_in_memory = plan.members.values().all(|member| member.in_memory);
-                // Only a provisional cluster depends on the releases.
-                let is_asked = |node: &NodeId| {
-                    are_all_in_memory && self.settings.discovery().is_some() && *node != self.node_id
-                };
-                let others = plan.members.iter().filter(|(node, _)| is_asked(node));
-                let answers = join_all(others.map(|(_, founder)| self.meetings.meet(&founder.addr))).await;
-                let has_older_release = answers.iter().flatten().any(|founder| founder.standing.is_none());
-                Event::Agreed { are_all_in_memory, has_older_release }
-            }
+            Ok(_) => Event::Agreed,
             Err(error) => Event::NotAgreed { error, has_promised: self.bootstrapper.plan().is_some() },
         }
     }
 
-    pub(super) async fn form(
-        &self,
-        founders: Founders,
-        grants_in: Duration,
-    ) -> Result<Formation, StartError> {
-        let Self { settings, transport, bootstrapper, progress, .. } = self;
+    pub(super) async fn form(&self, founders: Founders) -> Result<Formation, StartError> {
+        let Self { settings, live, transport, bootstrapper, progress, .. } = self;
+
+        // Only now, because these further queries would be a burden in each round of each agent.
+        if let Some(resolver) = live.resolver.as_ref().filter(|_| settings.backends.is_tcp()) {
+            let failures = resolver.find_failed_queries().await;
+            if !failures.is_empty() {
+                progress.report(&*settings.clock, &WaitFor::WholeAnswer.at(failed(&failures)).advice());
+                return Ok(Formation::NotPlanned);
+            }
+        }
+
         let time =
             bootstrapper.time_for_plan(&**transport, &*settings.clock, progress, founders.members()).await;
         let Some(time) = time else { return Ok(Formation::NotPlanned) };
+        let mut grants_in = settings.bootstrap_wait(founders.members().values());
+        if self.init_requests.are_holders_gone() {
+            grants_in = Duration::ZERO;
+        }
+        injected!(FleetSkipsWait => grants_in = Duration::ZERO);
+
         let fleet = FleetPlan { voters: founders.voters().clone(), grants_in };
         let creator = bootstrapper.clone();
         let created = runtime::spawn_blocking(move || {

@@ -159,9 +159,7 @@ impl Driver {
             (Question::CheckDirectory(addresses), _) => Box::pin(self.check_directory(data, addresses)).await,
             (Question::Promise, _) => self.wait_for_promise().await,
             (Question::Agree, _) => Ok(Box::pin(self.agree()).await),
-            (Question::Form { founders, grants_in }, _) => {
-                Box::pin(self.form(founders, grants_in)).await.map(Event::Formed)
-            }
+            (Question::Form(founders), _) => Box::pin(self.form(founders)).await.map(Event::Formed),
             (Question::Status(address), _) => Box::pin(self.ask_status(&address)).await,
             (Question::ContactStatuses, _) => Ok(Box::pin(self.ask_contacts()).await),
             (Question::Join(cluster), _) => self.join(cluster).await,

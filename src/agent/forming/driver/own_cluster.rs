@@ -7,8 +7,10 @@ use crate::{
     agent::{
         context::NodeContext,
         forming::belonging::{
+            copy_check::Directory,
             protocol::{Event, LeaderContact, Loss, Report, RunningNode, StoredCluster},
             succession::OwnCluster,
+            voters::Voters,
         },
     },
     error::StartError,
@@ -17,7 +19,7 @@ use crate::{
     runtime::clock,
     state_machine::LeaseTable,
     storage::RecoveredState,
-    types::ClusterId,
+    types::{ClusterId, map_of},
 };
 
 /// Where a node has the state of its cluster.
@@ -33,13 +35,15 @@ pub(super) fn describe(node: &NodeContext) -> RunningNode {
     let NodeContext { live, consensus, replica, .. } = node;
     let members = consensus.membership().members;
     let last_token = replica.read().table().last_token();
+    let voters =
+        members.iter().filter(|(_, seat)| seat.is_voter).map(|(node, seat)| (*node, seat.member.clone()));
     RunningNode {
         has_leader: consensus.has_quorum(),
         is_leader: consensus.leadership().is_leader,
         has_commands: consensus.has_commands(),
         last_token,
         seen_token: live.seen_token.get(),
-        voters: members.iter().filter(|(_, seat)| seat.is_voter).map(|(node, _)| *node).collect(),
+        voters: Voters { members: map_of(voters), sets: consensus.voter_sets() },
         members: members.into_values().map(|seat| seat.member.addr).collect(),
     }
 }
@@ -59,9 +63,10 @@ impl Driver {
     pub(in crate::agent) fn opened(&self, data: Data<'_>) -> Result<Event, StartError> {
         let Self { settings, bootstrapper, check, .. } = self;
         let directory = settings.backends.is_durable().then(|| check.describe(&self.live, bootstrapper));
-        let is_unused_recovery = directory.as_ref().is_some_and(|directory| directory.is_unused_recovery);
-        let stored =
-            if settings.discovery().is_some() || is_unused_recovery { self.read_stored(data)? } else { None };
+        let may_be_replaced =
+            |directory: &Directory| directory.is_unused_recovery || directory.voters.are_mostly_in_memory();
+        let needs_rounds = settings.discovery().is_some() || directory.as_ref().is_some_and(may_be_replaced);
+        let stored = if needs_rounds { self.read_stored(data)? } else { None };
         Ok(Event::Opened { directory, stored })
     }
 

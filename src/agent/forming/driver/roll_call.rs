@@ -16,9 +16,8 @@ use crate::{
         },
     },
     codec,
-    raft::Consensus,
     transport::CallError,
-    types::{ClusterId, NodeId, map_of},
+    types::{ClusterId, NodeId},
 };
 
 /// The answer from an address.
@@ -40,13 +39,12 @@ enum Found {
 
 impl Driver {
     /// An agent without a log has no voters: if it promised to join a new cluster, only the founder that forms it counts.
-    fn voters(&self, consensus: &Consensus) -> Voters {
-        let members = consensus.membership().members;
-        let coordinator = self.bootstrapper.plan().filter(|_| members.is_empty());
-        let coordinator = coordinator.and_then(|mut plan| plan.members.remove_entry(&plan.coordinator));
-        let voters = members.into_iter().filter(|(_, seat)| seat.is_voter);
-        let members = map_of(voters.map(|(node, seat)| (node, seat.member)).chain(coordinator));
-        let mut voters = Voters { members, sets: consensus.voter_sets() };
+    fn voters(&self, node: &NodeContext) -> Voters {
+        let mut voters = own_cluster::describe(node).voters;
+        if voters.members.is_empty() {
+            let plan = self.bootstrapper.plan();
+            voters.members.extend(plan.and_then(|mut plan| plan.members.remove_entry(&plan.coordinator)));
+        }
         if voters.sets.is_empty() {
             voters.sets.push(voters.members.keys().copied().collect());
         }
@@ -55,7 +53,7 @@ impl Driver {
 
     /// Asks the voters, and the agents in the settings.
     pub(super) async fn call_roll(&self, node: &NodeContext, is_whole: bool) -> Event {
-        let voters = self.voters(&node.consensus);
+        let voters = self.voters(node);
         let own_address = self.live.address.get();
         let resolver = self.live.resolver.as_ref();
         let of_voters: Vec<&String> = voters.members.values().map(|voter| &voter.addr).collect();

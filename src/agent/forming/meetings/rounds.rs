@@ -23,19 +23,22 @@ use crate::{
     lease::try_call_once,
     raft::Consensus,
     rpc::{Call, Introduction},
+    runtime::lock,
     transport::dual_stack,
     types::ClusterId,
 };
-
-/// The time for the answer of a secondary host, unless listed hosts get more. Its silence blocks no bootstrap, so the time must be
-/// enough for a lost first packet.
-const SECONDARY_ANSWER_TIME: Duration = Duration::from_secs(2);
 
 impl Meetings {
     /// One round. If this agent itself answers, and not at its present address, it takes the new one. Cancel-safe.
     pub(crate) async fn round(&self, running: Option<&Consensus>) -> Round {
         let first_answer_time = self.measured_answer_time();
         let situation = self.situation(running).await;
+        if let Some(bound) = self.bound.filter(|_| running.is_none()) {
+            let mut own = loopback::find_local(&situation.listing.secondary, bound.port());
+            own.retain(|host| dual_stack::has_no_other_listener(host, bound));
+            *lock(&self.secondary_hosts) = own.into_iter().collect();
+        }
+
         let now = self.settings.clock.now();
         let mut calls = self.live.belonging.lock().begin_round(now, situation);
         let known = std::mem::take(&mut calls.known);
@@ -246,19 +249,26 @@ impl Meetings {
 
     async fn ask_secondary_hosts(&self, own: &Introduction, round: &mut Round) {
         let hosts = self.live.belonging.lock().secondary_hosts(View { own, round });
-        let within = self.measured_answer_time().max(SECONDARY_ANSWER_TIME);
-        let meetings = hosts.iter().map(|host| self.meet_as(host, self.bootstrapper.cluster(), within));
+        let within = self.measured_answer_time();
+        let meetings = hosts.iter().map(|host| async move {
+            match self.meet_as(host, self.bootstrapper.cluster(), within).await {
+                Err(failure) if failure.is_silent && dual_stack::has_no_listener(host, within).await => None,
+                result => Some(result),
+            }
+        });
         let results = join_all(meetings).await;
 
         let mut answers = Vec::new();
         for (host, result) in hosts.into_iter().zip(results) {
             match result {
-                Ok(agent) => answers.push((host, agent)),
-                Err(failure) if failure.is_silent => {}
+                Some(Ok(agent)) => answers.push((host, agent)),
+                None => {}
 
-                // An agent that refuses may have a cluster, so it blocks a bootstrap as at a listed host.
-                Err(failure) => {
-                    round.refusing.insert(host.clone());
+                // An agent there may have a cluster, so it blocks a bootstrap as at a listed host.
+                Some(Err(failure)) => {
+                    if !failure.is_silent {
+                        round.refusing.insert(host.clone());
+                    }
                     round.silent.insert(host, failure.reason);
                 }
             }

@@ -1,16 +1,15 @@
 //! Asks the members for the settings that the membership lacks: their zones, and whether they are founders.
 //!
-//! Settings change only at a start, so one answer for each start is enough. Until then, a member's zone is its host, and a member in
-//! memory counts as a founder.
+//! Settings change only at a start, so one answer for each start is enough. Until then, a member's zone is its host.
 //!
-//! Release 0.1.6 and older ones don't know the question. The leader greets them as founders greet each other, but with an empty list.
-//! A founder objects with its own list, and any other member returns the greeting.
+//! A founder in memory also tells its list. That shows which other members are founders, even those that have ended.
+//! Every quorum contains a founder (`planner/founders_majority.rs`), so a leader learns of them from its voters.
 //!
 //! Rejected: storing the zone in the membership. That needs a new format, after which no cluster can roll back.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
-use super::MembershipManager;
+use super::{MembershipManager, view::MembershipView};
 use crate::{
     agent::{
         forming::bootstrap::{BootstrapRequest, BootstrapResponse, REQUEST_TIMEOUT, send_request},
@@ -18,7 +17,7 @@ use crate::{
     },
     codec,
     config::AddressKind,
-    raft::{Member, Seat},
+    raft::{Member, Membership, Seat},
     rpc::MemberProfile,
     runtime::lock,
     types::NodeId,
@@ -31,6 +30,8 @@ pub(super) struct AskedProfile {
     start_number: Option<u64>,
     /// It may be that of an earlier start.
     answer: Option<MemberProfile>,
+    /// The founders in its settings, if it is one of them and in memory.
+    founders: Vec<String>,
 }
 
 impl MembershipManager {
@@ -41,14 +42,30 @@ impl MembershipManager {
         lock(&self.profiles).get(&node)?.answer.clone()
     }
 
-    pub(super) fn kind_of(&self, node: NodeId, member: &Member) -> MemberKind {
-        if !member.in_memory {
-            MemberKind::Durable
-        } else if self.profile_of(node).is_none_or(|profile| profile.is_founder) {
-            MemberKind::FounderInMemory
-        } else {
-            MemberKind::InMemory
+    /// The addresses of the founders. Empty if there are none, or if one of them is durable: the next bootstrap needs
+    /// its promise, which it has stored for this cluster.
+    pub(super) fn founders_in_memory(&self, membership: &Membership) -> Vec<String> {
+        let mut founders = self.live.own_founders().unwrap_or_default().to_vec();
+        founders.extend(lock(&self.profiles).values().flat_map(|asked| asked.founders.iter().cloned()));
+
+        let mut durable = membership.members.values().filter(|seat| !seat.member.in_memory);
+        if durable.any(|seat| founders.contains(&seat.member.addr)) {
+            founders.clear();
         }
+        founders
+    }
+
+    /// Whether this leader would know of founders in memory. It changes no voters before that.
+    pub(super) fn knows_founders(&self, view: &MembershipView) -> bool {
+        let cluster = view.cluster_view(self);
+        let may_be_unknown_founder = |(node, seat): (&NodeId, &Seat)| {
+            seat.is_voter
+                && seat.member.in_memory
+                && cluster.is_reachable(node)
+                && self.profile_of(*node).is_none()
+        };
+        view.members.values().any(|member| member.kind == MemberKind::FounderInMemory)
+            || !view.membership.members.iter().any(may_be_unknown_founder)
     }
 
     pub(super) fn zone_of(&self, node: NodeId, member: &Member) -> String {
@@ -87,32 +104,39 @@ impl MembershipManager {
             self.tasks.spawn(async move {
                 let answer = manager.ask_for_profile(node, &member).await;
                 let mut profiles = lock(&manager.profiles);
-                match profiles.get_mut(&node).filter(|asked| asked.start_number == start_number) {
-                    Some(asked) if answer.is_some() => asked.answer = answer,
-                    Some(asked) => asked.start_number = None,
-                    None => {}
+                let Some(asked) = profiles.get_mut(&node).filter(|asked| asked.start_number == start_number)
+                else {
+                    return;
+                };
+                match answer {
+                    Some((profile, founders)) => {
+                        *asked = AskedProfile { start_number, answer: Some(profile), founders };
+                    }
+                    None => asked.start_number = None,
                 }
             });
         }
     }
 
-    /// `None` without a clear answer.
-    async fn ask_for_profile(&self, node: NodeId, member: &Member) -> Option<MemberProfile> {
+    /// The member's profile, and its list if it is a founder in memory. `None` without a clear answer.
+    async fn ask_for_profile(&self, node: NodeId, member: &Member) -> Option<(MemberProfile, Vec<String>)> {
         let within =
             REQUEST_TIMEOUT + self.consensus.peer_delay(node).map(|it| it.round_trip).unwrap_or_default();
-        if let Some(profile) = MemberProfile::ask(&*self.transport, &member.addr, node, within).await.ok()? {
-            return Some(profile);
+        let profile = MemberProfile::ask(&*self.transport, &member.addr, node, within).await.ok()??;
+        if profile.is_founder && member.in_memory {
+            return Some((profile, self.ask_for_founders(node, member, within).await?));
         }
+        Some((profile, Vec::new()))
+    }
 
-        // The member has an older release. All agents should have the same `expect`.
+    /// Greets a founder as founders greet each other, but with an empty list. It objects with its own.
+    async fn ask_for_founders(&self, node: NodeId, member: &Member, within: Duration) -> Option<Vec<String>> {
         let greeting = BootstrapRequest::Hello { founders: Vec::new(), node: self.node };
         let response =
             send_request(&*self.transport, (&member.addr, Some(node)), &greeting, within).await.ok()?;
-        let is_founder = match codec::decode(&response).ok()? {
-            BootstrapResponse::Hello { .. } => false,
-            BootstrapResponse::DifferentFounders { .. } => true,
-            _ => return None,
-        };
-        Some(MemberProfile { zone: None, is_founder, ..self.live.profile() })
+        match codec::decode(&response).ok()? {
+            BootstrapResponse::DifferentFounders { founders } => Some(founders),
+            _ => None,
+        }
     }
 }

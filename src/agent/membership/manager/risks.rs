@@ -1,9 +1,6 @@
 //! What the leader tells operators about zones and mixed storage, beyond the number of failures that the cluster survives.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::atomic::Ordering,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::MembershipManager;
 use crate::{
@@ -12,8 +9,8 @@ use crate::{
     types::{NodeId, user},
 };
 
-const BOOTSTRAP_IN_MEMORY: &str = "the agents in memory could bootstrap a second cluster alone, if they all restart while discovery \
-    lists no agent with a data directory; give them AgentBuilder::learner_only";
+const ONLY_FOUNDER: &str = "the only founder is in memory, so it has the only vote, and its restart ends the cluster with all \
+    leases; to survive that, give all agents AgentBuilder::discover and AgentBuilder::expect in place of the founder";
 
 /// The reachable members of one zone.
 #[derive(Default)]
@@ -34,10 +31,6 @@ impl MembershipManager {
         let reachable = members.iter().filter(|member| member.is_reachable(&self.timing));
         self.add_zone_risks(health, &membership, &reachable.map(|member| member.node).collect());
 
-        if self.could_bootstrap_in_memory(&membership) {
-            health.warnings.push(BOOTSTRAP_IN_MEMORY.to_owned());
-        }
-
         if !self.is_fixed
             && let Ok(view) = self.view()
         {
@@ -46,7 +39,14 @@ impl MembershipManager {
                 view.membership.members.iter().filter(|(node, _)| cluster.is_awaited_durable_agent(node));
             health.warnings.extend(awaited.map(|(_, seat)| describe_awaited_durable_agent(seat)));
 
-            // Otherwise operators would wait for voters that no further agent in memory can add.
+            // Otherwise operators would wait for voters that no further agent can add.
+            if let Some(allowed) = cluster.voters_max_for_founders() {
+                health.expected_voters =
+                    self.settings.expected_voters().map(|expected| expected.min(allowed));
+                if allowed == 1 && view.members.len() > 1 {
+                    health.warnings.push(ONLY_FOUNDER.to_owned());
+                }
+            }
             if let Some(allowed) = cluster.voters_max_for_durable_majority()
                 && let Some(expected) = self.settings.expected_voters().filter(|expected| allowed < *expected)
             {
@@ -100,34 +100,6 @@ impl MembershipManager {
                 zone.votes,
                 health.reachable_voters
             ));
-        }
-    }
-
-    /// Agents in memory remember no data directory over a restart.
-    fn could_bootstrap_in_memory(&self, membership: &Membership) -> bool {
-        if membership.members.values().all(|seat| seat.member.in_memory) {
-            return false;
-        }
-
-        // By name, because a restarted agent is listed twice for a while.
-        let mut expected = BTreeMap::new();
-        for (node, Seat { member, .. }) in &membership.members {
-            if member.in_memory
-                && !member.learner_only
-                && let Some(expect) = self.profile_of(*node).and_then(|profile| profile.expect)
-            {
-                expected.insert(&member.agent, expect);
-            }
-        }
-        expected.values().max().is_some_and(|expect| expected.len() >= *expect)
-    }
-
-    /// Warns once.
-    pub(super) fn warn_of_bootstrap_in_memory(&self) {
-        if self.could_bootstrap_in_memory(&self.consensus.membership())
-            && !self.has_warned_of_bootstrap.swap(true, Ordering::Relaxed)
-        {
-            tracing::warn!("{BOOTSTRAP_IN_MEMORY}");
         }
     }
 }

@@ -6,15 +6,7 @@
 //!
 //! # The request to step down
 //!
-//! The request has one number, `voters_min`. Besides a minimum, that number encodes what the member wants:
-//!
-//! | member | `voters_min` | what the leader does |
-//! | --- | --- | --- |
-//! | in memory | 0 | removes the member, which never returns under its node id |
-//! | in memory | above 0 | makes the member a learner, which goes on running (standby) |
-//! | durable | [`ONLY_GOODBYE`] | leaves the member its vote, and notes its goodbye |
-//! | durable | any other | makes the member a learner, unless fewer voters than that would remain |
-//!
+//! The request names a [`Departure`].
 //! `planner/departures.rs` chooses the change, which may take a second vote to keep the number of voters odd. Learners
 //! in memory that stop together are removed in one log entry, because each entry goes to all members.
 //!
@@ -38,16 +30,12 @@ use tokio::sync::oneshot;
 
 use super::{MembershipManager, refused, view::MembershipView};
 use crate::{
-    agent::membership::planner::MembershipChange,
+    agent::membership::{departure_kind::Departure, planner::MembershipChange},
     raft::{ConfigChange, Member, Membership, Seat},
     rpc::RequestError,
     runtime::{self, lock},
-    types::{Moment, NodeId, limits::MEMBERS_MAX, map_of},
+    types::{Moment, NodeId, map_of},
 };
-
-/// The `voters_min` of a voter that only announces its stop, and hands no vote over. No cluster has so many voters, so
-/// the value is no real minimum.
-pub(crate) const ONLY_GOODBYE: usize = MEMBERS_MAX + 1;
 
 /// A new leader has connected to a learner, and has compared their logs, within this many commits.
 const CONTACT_COMMITS: u32 = 8;
@@ -57,8 +45,7 @@ const RETRY_COMMITS: u32 = 4;
 /// A member that has asked to go, and so gets neither a vote nor leadership.
 pub(super) struct Stopping {
     asked_at: Moment,
-    /// From the request to step down. `None` if the member has asked to leave.
-    voters_min: Option<usize>,
+    departure: Departure,
     /// The start of the member that stops. Each restart registers a higher number, at this leader or at another.
     start_number: u64,
 }
@@ -76,14 +63,14 @@ impl MembershipManager {
     /// A request to leave names no start, so it counts for the one that is listed.
     pub(super) fn note_leaving(&self, node: NodeId) {
         if let Some(Seat { member, .. }) = self.consensus.membership().members.get(&node) {
-            self.note_stopping(node, None, member.start_number);
+            self.note_stopping(node, Departure::Leave, member.start_number);
         }
     }
 
-    fn note_stopping(&self, node: NodeId, voters_min: Option<usize>, start_number: u64) {
+    fn note_stopping(&self, node: NodeId, departure: Departure, start_number: u64) {
         let membership = self.consensus.membership();
         if membership.members.contains_key(&node) && !membership.has_start_after(node, start_number) {
-            let stop = Stopping { asked_at: self.clock.now(), voters_min, start_number };
+            let stop = Stopping { asked_at: self.clock.now(), departure, start_number };
             lock(&self.stopping).insert(node, stop);
         }
     }
@@ -113,14 +100,17 @@ impl MembershipManager {
     pub(super) async fn step_down(
         self: &Arc<Self>,
         node: NodeId,
-        voters_min: usize,
+        departure: u64,
         start_number: u64,
     ) -> Result<(), RequestError> {
-        self.note_stopping(node, Some(voters_min), start_number);
+        let is_durable =
+            self.consensus.membership().members.get(&node).is_some_and(|seat| !seat.member.in_memory);
+        let departure = Departure::from_wire(departure, !is_durable);
+        self.note_stopping(node, departure, start_number);
 
         // No quorum depends on a learner, so its removal can wait for those of others.
         let is_voter = self.consensus.voter_sets().iter().any(|voters| voters.contains(&node));
-        if voters_min == 0
+        if departure == Departure::ForGood
             && !is_voter
             && let Some(time) = self.gathering_time()
         {
@@ -133,14 +123,17 @@ impl MembershipManager {
                 return Ok(());
             }
 
-            if is_voter && voters_min != ONLY_GOODBYE && manager.may_find_learner(&view) {
+            if is_voter && departure != Departure::KeepsVote && manager.may_find_learner(&view) {
                 return Err(RequestError::Unavailable("the leader has not reached its learners yet".into()));
             }
 
             let listed = view.membership.members.get(&node);
-            let must_go =
-                listed.is_some_and(|seat| seat.member.in_memory && (seat.is_voter || voters_min == 0));
-            match manager.change_for_stop(&view, node, voters_min) {
+            let must_go = match departure {
+                Departure::ForGood => listed.is_some(),
+                Departure::Standby => listed.is_some_and(|seat| seat.is_voter),
+                _ => false,
+            };
+            match manager.change_for_stop(&view, node, departure) {
                 Some(change) => manager.execute(&view, change).await,
                 None if must_go || node == manager.node => {
                     refused("it leads, or too few voters can be reached")
@@ -175,26 +168,27 @@ impl MembershipManager {
         }
     }
 
-    /// The change for a request to step down, by the table in the module's documentation.
+    /// The change for a request to step down.
     fn change_for_stop(
         &self,
         view: &MembershipView,
         node: NodeId,
-        voters_min: usize,
+        departure: Departure,
     ) -> Option<MembershipChange> {
-        let Seat { member, is_voter } = view.membership.members.get(&node)?;
+        let is_voter = view.membership.members.get(&node)?.is_voter;
         let cluster = view.cluster_view(self);
-        match (member.in_memory, voters_min) {
-            (true, 0) => {
+        match departure {
+            Departure::ForGood => {
                 let mut change = cluster.stop_in_memory(node)?;
                 if !is_voter {
                     change.remove.extend(self.ending_learners(&view.membership));
                 }
                 Some(change)
             }
-            (true, _) => cluster.standby_in_memory(node),
-            (false, ONLY_GOODBYE) => None,
-            (false, _) => cluster.stop_with_data(node, voters_min),
+            Departure::Standby => cluster.standby_in_memory(node),
+            Departure::MayReturn { voters_min } => cluster.stop_with_data(node, voters_min),
+            // A member that leaves has a request of its own.
+            Departure::KeepsVote | Departure::Leave => None,
         }
     }
 
@@ -204,16 +198,17 @@ impl MembershipManager {
             membership.members.get(node).is_some_and(|seat| seat.member.in_memory && !seat.is_voter)
         };
         let stopping = lock(&self.stopping);
-        let ending = stopping.iter().filter(|(node, stop)| **node != self.node && stop.voters_min == Some(0));
+        let ending = stopping
+            .iter()
+            .filter(|(node, stop)| **node != self.node && stop.departure == Departure::ForGood);
         ending.map(|(node, _)| *node).filter(is_learner_in_memory).collect()
     }
 
-    /// Makes one step towards another leader, because this one stops. At least `voters_min` voters must remain without
-    /// it. For a durable leader, 0 means that it leaves the cluster for good.
-    pub(crate) async fn hand_over(self: &Arc<Self>, voters_min: usize) -> Result<Handover, RequestError> {
+    /// Makes one step towards another leader, because this one stops.
+    pub(crate) async fn hand_over(self: &Arc<Self>, departure: Departure) -> Result<Handover, RequestError> {
         let (sender, result) = oneshot::channel();
         self.run_change(move |manager, view| async move {
-            let _ = sender.send(manager.hand_over_step(&view, voters_min).await?);
+            let _ = sender.send(manager.hand_over_step(&view, departure).await?);
             Ok(())
         })
         .await?;
@@ -223,20 +218,21 @@ impl MembershipManager {
     async fn hand_over_step(
         &self,
         view: &MembershipView,
-        voters_min: usize,
+        departure: Departure,
     ) -> Result<Handover, RequestError> {
         let cluster = view.cluster_view(self);
-        let asked: Vec<(NodeId, usize)> =
-            lock(&self.stopping).iter().filter_map(|(node, it)| Some((*node, it.voters_min?))).collect();
-        let is_leaving = voters_min == 0 && self.settings.backends.is_durable();
+        let asked: Vec<(NodeId, Departure)> =
+            lock(&self.stopping).iter().map(|(node, stop)| (*node, stop.departure)).collect();
+        let is_leaving = departure == Departure::Leave && self.settings.backends.is_durable();
         let has_voter = cluster.has_staying(true);
         let has_learner =
             if has_voter { cluster.has_staying(false) } else { cluster.may_get_successor(is_leaving) };
-        let for_others = asked.into_iter().find_map(|(node, min)| self.change_for_stop(view, node, min));
+        let for_others =
+            asked.into_iter().find_map(|(node, departure)| self.change_for_stop(view, node, departure));
         let successor = || cluster.add_successor(is_leaving).filter(|_| !has_voter);
         if let Some(change) = for_others.or_else(successor) {
             self.execute(view, change).await?;
-        } else if !has_learner && (!has_voter || view.count_voters() <= voters_min) {
+        } else if !has_learner && (!has_voter || departure.needs_successor(view.count_voters())) {
             return Ok(Handover::KeepsVote);
         } else if has_voter {
             let within = self.timing.election_timeout_max;

@@ -9,7 +9,7 @@ use std::{
 
 use super::{MembershipManager, not_leader, outages::Outages};
 use crate::{
-    agent::membership::planner::{ClusterView, MemberView},
+    agent::membership::planner::{ClusterView, MemberKind, MemberView},
     raft::{Member, Membership, Seat},
     rpc::RequestError,
     runtime::lock,
@@ -165,6 +165,7 @@ impl MembershipManager {
         let (stopping, unlisted) = (self.stopping_members(&membership), lock(&self.unlisted).clone());
         let by_name = group_by(&membership, |member| &member.agent);
         let by_address = group_by(&membership, |member| &member.addr);
+        let founders = self.founders_in_memory(&membership);
         let mut members = BTreeMap::new();
         for (node, Seat { member, is_voter }) in &membership.members {
             let first_seen = *observation.first_seen.entry(*node).or_insert(now);
@@ -228,11 +229,16 @@ impl MembershipManager {
                     first_seen,
                 )
             });
+            let kind = match member.in_memory {
+                true if founders.contains(&member.addr) => MemberKind::FounderInMemory,
+                true => MemberKind::InMemory,
+                false => MemberKind::Durable,
+            };
             members.insert(
                 *node,
                 MemberView {
                     is_voter: *is_voter,
-                    kind: self.kind_of(*node, member),
+                    kind,
                     zone,
                     may_vote: !member.learner_only && !stopping.contains(node),
                     is_unlisted,

@@ -77,7 +77,8 @@ impl ClusterView<'_> {
     /// | no | even, at most `voters_min` | only the follower loses its vote; a second voter too if `others` have no quorum |
     fn ways_without(&self, node: NodeId, voters_min: usize) -> impl Iterator<Item = MembershipChange> + '_ {
         let others = self.voters_after(&BTreeSet::new(), &[node].into());
-        let learners = self.best_learners(&others);
+        let mut learners = self.best_learners(&others);
+        learners.retain(|learner| !self.breaks_founders_majority(&[*learner].into(), &[node].into()));
         let mut ways = Vec::from_iter(learners.iter().map(|learner| ([*learner].into(), [node].into())));
 
         // An even number of voters remains only for the sake of the minimum.

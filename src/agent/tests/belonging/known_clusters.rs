@@ -94,7 +94,8 @@ fn only_member_is_refused_by_a_working_cluster_also_after_an_election() {
         ("f2", "Fail("),
         ("f2? f2", "Fail("),
         ("f2? f2?", "proceed"),
-        ("-", "proceed"),
+        ("-", "b: silent"),
+        ("- f", "proceed"),
         ("f", "proceed"),
     ] {
         let mut machine = Belonging::new(joining_b(), Contacts::default());

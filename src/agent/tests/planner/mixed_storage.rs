@@ -73,7 +73,7 @@ fn disk_comes_after_successors_and_steady_learners_and_before_the_smaller_id() {
 
 #[test]
 fn shrinking_takes_votes_from_memory_first_and_from_founders_in_memory_last() {
-    for (kinds, demoted) in [("dddmd", 4), ("dffdf", 4), ("ddmfd", 3)] {
+    for (kinds, demoted) in [("dddmd", 4), ("dffdf", 4), ("ddmdd", 3)] {
         let members = with_kinds(members("vvvvv"), kinds);
         let policy = MembershipPolicy { voters_max: 4, ..POLICY };
         let cluster = view(&members, &policy);
@@ -96,11 +96,9 @@ fn proven_disk_takes_a_vote_back_only_on_the_way_to_a_majority() {
         ("vvvo", "mmmD", None),
         ("vvvoo", "mmmDd", None),
         ("vvvoo", "mmmDD", Some((4, 2))),
-        // Founders keep their votes, and the leader gives its own only if it must.
+        // Founders keep their votes.
         ("vvvo", "dffD", None),
         ("vvvoo", "ffmDD", None),
-        ("vvvo", "dfmD", Some((4, 3))),
-        ("vvvo", "mfdD", Some((4, 1))),
         ("vo", "mD", Some((2, 1))),
         ("vo", "fD", None),
     ] {
@@ -150,10 +148,24 @@ fn voters_outgrow_only_fewer_than_three_disks() {
 }
 
 #[test]
-fn founder_in_memory_gives_no_vote_for_the_disks_majority() {
-    let members = with_kinds(members("vvvvv"), "dsdff");
-    assert_eq!(view(&members, &POLICY).stop_with_data(node(2), 3), None);
-    assert_eq!(next_change_of(&members, &THREE_VOTERS), None);
+fn founders_in_memory_get_and_keep_most_of_the_votes() {
+    for (drawn, kinds, expected) in [
+        // An earlier leader has not known the rule.
+        ("vvv", "mmf", Some((nodes(&[]), nodes(&[1, 2])))),
+        ("vvvvv", "dddff", Some((nodes(&[]), nodes(&[2, 3])))),
+        // The voters grow only as far as the founders outnumber the others.
+        ("voo", "fDD", None),
+        ("vvvoo", "ffmmm", None),
+        ("vvvoo", "fffmm", Some((nodes(&[4, 5]), nodes(&[])))),
+        // No other agent replaces a founder that they need.
+        ("vvVo", "fmfm", None),
+    ] {
+        assert_eq!(
+            votes(next_change_of(&with_kinds(members(drawn), kinds), &POLICY)),
+            expected,
+            "{drawn} {kinds}"
+        );
+    }
 }
 
 fn with_zones(mut members: BTreeMap<NodeId, MemberView>, zones: &str) -> BTreeMap<NodeId, MemberView> {
@@ -170,7 +182,7 @@ fn zones_choose_each_learner_but_move_a_healthy_vote_only_to_a_proven_one() {
         ("vvvo", "dddD", "aabc", Some((4, 2))),
         ("vvvo", "dddd", "aabc", None),
         ("vvvo", "ffmm", "aabc", None),
-        ("vvvo", "mfmm", "aabc", Some((4, 1))),
+        ("vvvo", "mffm", "aabc", Some((4, 1))),
     ] {
         assert_swap(&with_zones(with_kinds(members(drawn), kinds), zones), &THREE_VOTERS, expected);
     }
@@ -190,7 +202,7 @@ fn voters_shrink_for_zones_only_if_all_are_steady_and_nothing_needs_them() {
         ("vvvvv", "mmmmm", 3, Some(nodes(&[4, 5]))),
         ("vvvvv", "mmmmm", 4, Some(nodes(&[4, 5]))),
         ("vvvvv", "mmmmm", 5, None),
-        ("vvvvv", "fmmmf", 3, None),
+        ("vvvvv", "fffff", 3, None),
         ("vvvvv", "DDdDD", 3, None),
         ("vvvvv", "DmmDD", 3, None),
         ("vvvvvO", "mmmmmm", 3, None),

@@ -1,6 +1,6 @@
 //! Starts, stops and ends the process of a simulated agent.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use super::{Shared, SimCluster, first_address, machine, uptime};
 #[cfg(feature = "test-support")]
@@ -94,19 +94,23 @@ impl SimCluster {
             let slot = &self.0.slots.borrow()[agent];
             (slot.discovers, slot.expect, slot.configure.clone())
         };
+        // Without an earlier grant, the first leases needn't wait for the end of older ones.
+        let has_granted =
+            recorder.write(|history| history.clusters.values().any(|run| !run.leases.is_empty()));
         recorder.record_process_start(agent);
         tracer.note(TraceEvent::Started { agent, incarnation });
         let (network, recorder, compaction) = (network.clone(), recorder.clone(), config.compaction);
-        let apply_recorder =
-            ApplyRecorder { agent, incarnation, tracer: tracer.clone(), recorder: recorder.clone() };
+        let apply_recorder = ApplyRecorder {
+            agent,
+            incarnation,
+            disk: disk.clone(),
+            tracer: tracer.clone(),
+            recorder: recorder.clone(),
+        };
         let in_memory = config.in_memory || self.0.slots.borrow()[agent].in_memory;
         let backend = SimBackend { agent, network, disk, compaction, recorder, in_memory };
         let clock = MachineClock { clocks: executor.clocks().clone(), machine: machine(agent) };
         let mut timing = config.timing;
-        if !config.in_memory && !discovers {
-            // There was no cluster before, so the first leases needn't wait for the end of older ones.
-            timing.memory_ttl_max = Duration::ZERO;
-        }
         injected!(NoDriftMargin => timing.clock_drift_max = Drift::from_ppm(0).unwrap_or(timing.clock_drift_max));
         let dead_after = timing.election_timeout_max * DEAD_AFTER_ELECTIONS;
         injected!(MissingFounderAwaited => let missing = Vec::new());
@@ -142,6 +146,8 @@ impl SimCluster {
         };
         let builder = if config.fixed_membership { builder.danger_fixed_membership() } else { builder };
         let builder = if let Some(configure) = configure { configure(builder) } else { builder };
+        let builder =
+            if in_memory || discovers || has_granted { builder } else { builder.without_default_wait() };
         let cluster = self.clone();
         executor.spawn_reporting(executor.process(machine(agent)), async move {
             let result = match builder.start_in_background().await {

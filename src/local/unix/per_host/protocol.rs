@@ -58,9 +58,14 @@ impl Line {
                 .fold(format!("hello {release}"), |line, (name, sum)| format!("{line} {name}={sum}")),
             Self::Welcome(Welcome { address, is_ready, timing }) => {
                 let Timing {
-                    heartbeat, election_timeout_min, election_timeout_max, ttl, memory_ttl_max, ..
+                    heartbeat,
+                    election_timeout_min,
+                    election_timeout_max,
+                    ttl,
+                    ttl_max_default,
+                    ..
                 } = timing;
-                let spans = [heartbeat, election_timeout_min, election_timeout_max, ttl, memory_ttl_max];
+                let spans = [heartbeat, election_timeout_min, election_timeout_max, ttl, ttl_max_default];
                 let spans = spans.map(|span| span.as_millis().to_string()).join(" ");
                 let state = if *is_ready { "ready" } else { "starting" };
                 format!("welcome {address} {state} {spans} {}", timing.clock_drift_max.ppm())
@@ -90,7 +95,7 @@ impl Line {
                     election_timeout_min: span()?,
                     election_timeout_max: span()?,
                     ttl: span()?,
-                    memory_ttl_max: span()?,
+                    ttl_max_default: span()?,
                     clock_drift_max: Drift::from_ppm(words.next()?.parse().ok()?)?,
                 };
                 Self::Welcome(Welcome { address, is_ready, timing })

@@ -23,9 +23,6 @@ pub(super) async fn fresh(site: &Site<'_>) {
 }
 
 pub(super) async fn restarted(site: &Site<'_>) {
-    if (site.source, site.storage) == (Source::FoundersWithHints, Storage::Memory) {
-        return founders_restart_out_of_reach(site).await;
-    }
     let agents = site.machines(0);
     let cluster = site.form(&agents).await;
     let nodes = site.nodes(&agents);
@@ -51,7 +48,7 @@ pub(super) async fn mixed_storage(site: &Site<'_>) {
     let keeps_vote = site.source == Source::Founders && site.pick(&[false, true]);
     for agent in &all {
         site.configure(*agent, move |builder| {
-            let builder = builder.ttl_max(TTL_MAX).memory_ttl_max(TTL_MAX).voters_max(5);
+            let builder = builder.ttl_max(TTL_MAX).voters_max(5);
             if keeps_vote { builder.default_dead_after().forget_after(60 * S) } else { builder }
         });
     }
@@ -82,21 +79,21 @@ pub(super) async fn mixed_storage(site: &Site<'_>) {
 }
 
 /// The founders form a cluster again while the other peers go on. The two clusters meet during the wait of the new one.
-async fn founders_restart_out_of_reach(site: &Site<'_>) {
-    let founders: Vec<usize> = (0..site.pick(&[1, 1, 3])).collect();
+pub(super) async fn founders_lose_their_disks(site: &Site<'_>) {
     let peers = [OTHER, OTHER + 1];
-    for agent in founders.iter().chain(&peers) {
+    for agent in [0].iter().chain(&peers) {
         site.configure(*agent, |builder| builder.ttl_max(10 * S));
     }
-    let cluster = site.form(&founders).await;
-    site.name_founders(&peers, &founders);
+    let cluster = site.form(&[0]).await;
+    site.name_founders(&peers, &[0]);
     site.boot(&peers, Duration::ZERO).await;
+    site.until(20 * S, "three voters", || peers.iter().all(|it| site.voters(*it).len() == 3)).await;
     site.settled().await;
-    site.stop(founders.clone());
-    site.stopped().await;
-    site.partition(&founders, &peers);
-    site.boot(&founders, Duration::ZERO).await;
-    site.sleep(site.random_duration(4 * S, 8 * S)).await;
+
+    site.wipe([0]);
+    site.partition(&[0], &peers);
+    site.boot(&[0], Duration::ZERO).await;
+    site.sleep(site.random_duration(2 * S, 6 * S)).await;
     site.apply(NemesisOp::HealAll);
     let last = site.settled().await;
     site.assert_leases_kept(&peers);

@@ -2,11 +2,11 @@
 //! the rest: the sizes, the order of the starts, and when addresses and hints arrive.
 //!
 //! The histories are a fresh start, a restart, an old or a cloned directory, a recovery with or without a rival, mixed storage,
-//! strangers (`strangers.rs`), churn, and the random or lasting faults.
+//! strangers (`strangers.rs`), random restarts (`restarts.rs`), churn, and the random or lasting faults.
 //!
 //! | property | checked by |
 //! | --- | --- |
-//! | L1 to L11 | the library's checkers, in the histories with faults; L1 and L2 across clusters by `observer.rs` |
+//! | L1 to L12 | the library's checkers, in the histories with faults; L1 and L2 across clusters by `observer.rs`; L12 in every history |
 //! | no split brain on a healthy network | `observer.rs`: two clusters never have valid leases, and no agent moves to smaller tokens |
 //! | convergence | every history ends with one cluster within 30 s, or with agents that say what an operator must do |
 //! | no needless loss | `histories.rs`: the members of a working cluster keep their leases |
@@ -23,6 +23,7 @@ use crate::{
 mod any_pace;
 mod come_and_go;
 mod histories;
+mod restarts;
 mod site;
 mod strangers;
 
@@ -68,6 +69,10 @@ enum History {
     Rehearsal,
     LaterTrial,
     StrayAgent,
+    /// The only founder returns with a new disk.
+    NewDisk,
+    /// Random restarts and partitions, with joiners of both kinds.
+    Restarts,
     /// Agents start and end at any pace, with faults.
     Churn,
     RandomFaults,
@@ -101,9 +106,15 @@ fn cases() -> Vec<(Source, Storage, History)> {
     for source in [Source::DnsWithExpect, Source::DnsWithInit] {
         cases.extend([Disks, Memory].map(|storage| (source, storage, TwinFleet)));
     }
-    // Plain founders give way to no other cluster.
+    // Plain founders give way only before their first grant.
     for source in Source::ALL.into_iter().filter(|source| *source != Source::Founders) {
         cases.extend([LaterTrial, StrayAgent].map(|history| (source, Disks, history)));
+    }
+    for source in [Source::Founders, Source::FoundersWithHints] {
+        cases.push((source, Disks, NewDisk));
+    }
+    for source in Source::ALL.into_iter().filter(|source| *source != Source::Hints) {
+        cases.extend([Memory, Disks, Disks].map(|storage| (source, storage, Restarts)));
     }
     cases
 }
@@ -155,6 +166,8 @@ fn run_case(seed: u64, source: Source, storage: Storage, history: History) -> Re
         History::Recovered => run_on_site(setup, source, histories::recovered),
         History::Rivals => run_on_site(setup, source, histories::rivals),
         History::MixedStorage => run_on_site(setup, source, histories::mixed_storage),
+        History::NewDisk => run_on_site(setup, source, histories::founders_lose_their_disks),
+        History::Restarts => run_on_site(setup, source, restarts::run),
         History::TwinFleet => run_on_site(setup, source, strangers::twin_fleet),
         History::Rehearsal => run_on_site(setup, source, strangers::rehearsal),
         History::LaterTrial => run_on_site(setup, source, strangers::later_trial),
@@ -177,7 +190,18 @@ fn agents_of_one_fleet_end_in_one_cluster() {
     run_seeds(seeds(2, 1_000), run);
 }
 
-/// The first seeds of the test above don't reach these histories.
+#[test]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
+fn no_restart_gives_a_second_cluster() {
+    let mut cases = cases();
+    cases.retain(|(.., history)| [History::NewDisk, History::Restarts].contains(history));
+    run_seeds(seeds(cases.len() as u32, 200), |seed| {
+        let (source, storage, history) = cases[seed as usize % cases.len()];
+        run_case(seed, source, storage, history)
+    });
+}
+
+/// The first seeds of the first test don't reach these histories.
 #[test]
 #[ignore = "takes long without optimisation; .ci/full runs it"]
 fn working_cluster_outlives_restarts_and_strangers() {

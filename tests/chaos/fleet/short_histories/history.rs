@@ -9,9 +9,23 @@ use self::{Event::*, Layout::*, Target::*};
 pub(super) enum Source {
     /// With `expect`. It lists a machine until that one [leaves](Event::LeaveDns), also without a process.
     Dns,
+    /// Without `expect`. Each agent gets `init` whenever it waits.
+    Init,
     Hints,
     /// The first three agents.
     Founders,
+    /// So many of the first agents.
+    FewFounders(usize),
+}
+
+impl Source {
+    pub(super) fn founders(self) -> Option<usize> {
+        match self {
+            Self::Founders => Some(3),
+            Self::FewFounders(count) => Some(count),
+            Self::Dns | Self::Init | Self::Hints => None,
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -26,6 +40,9 @@ pub(super) enum Layout {
     MixedWithLearners,
     /// Three disks, and three agents in memory, which are enough for a bootstrap. Five vote.
     ThreeOfEach,
+    FiveInMemory,
+    /// Three agents in memory, and two disks.
+    MemoryFirst,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -132,6 +149,8 @@ impl History {
             Memory => &[false; 3],
             Mixed | MixedWithLearners => &[true, true, true, false, false],
             ThreeOfEach => &[true, true, true, false, false, false],
+            FiveInMemory => &[false; 5],
+            MemoryFirst => &[false, false, false, true, true],
         };
         disks
             .iter()

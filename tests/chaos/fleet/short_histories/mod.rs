@@ -3,6 +3,7 @@
 //! | property | checked by |
 //! | --- | --- |
 //! | no two holders, and no smaller token | `../observer.rs`, with the exceptions in `oracle.rs` |
+//! | rule L12 | its checker, with the same exceptions |
 //! | the cluster grants again by itself | the table in `oracle.rs` |
 //! | it survives what `status` has said | `run.rs` |
 //!
@@ -40,6 +41,18 @@ const SAMPLED_PAUSES: [u64; 9] =
 
 const SOURCES: [Source; 3] = [Dns, Hints, Founders];
 const LAYOUTS: [Layout; 5] = [Disks, Memory, Mixed, MixedWithLearners, ThreeOfEach];
+/// Further ways to form a cluster, for rule L12.
+const JOINERS_AND_INIT: [(Source, Layout); 9] = [
+    (FewFounders(1), Memory),
+    (FewFounders(1), Disks),
+    (FewFounders(1), MemoryFirst),
+    (FewFounders(2), FiveInMemory),
+    (Founders, FiveInMemory),
+    (Founders, MemoryFirst),
+    (Init, Memory),
+    (Init, Disks),
+    (Init, Mixed),
+];
 /// One sampled history of this many has slow links. It has no factor in common with the numbers of sources and layouts.
 const SLOW_LINKS_PERIOD: u64 = 4;
 
@@ -66,8 +79,10 @@ fn up_to_two_events(seed: u64, source: Source, layout: Layout) -> Vec<History> {
 
 /// Three or four events. The seeds take the sources, layouts and links in turn.
 fn sampled(seed: u64) -> [History; 2] {
-    let source = SOURCES[seed as usize % SOURCES.len()];
-    let layout = LAYOUTS[seed as usize % LAYOUTS.len()];
+    sampled_for(seed, SOURCES[seed as usize % SOURCES.len()], LAYOUTS[seed as usize % LAYOUTS.len()])
+}
+
+fn sampled_for(seed: u64, source: Source, layout: Layout) -> [History; 2] {
     let mut history = History::new(seed, source, layout, &[], Heal);
     history.has_slow_links = (seed + 1).is_multiple_of(SLOW_LINKS_PERIOD);
     let agents: Vec<usize> = (0..history.first_machines().len()).collect();
@@ -127,8 +142,26 @@ fn every_history_of_two_events_with_founders() {
 
 #[test]
 #[ignore = "takes long without optimisation; .ci/full runs it"]
+fn every_history_of_two_events_with_joiners_or_init() {
+    for (source, layout) in JOINERS_AND_INIT {
+        check_every_history(source, &[layout]);
+    }
+}
+
+#[test]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
 fn sample_of_longer_histories() {
     check(&Vec::from_iter(seeds(15, 540).flat_map(sampled)));
+}
+
+#[test]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
+fn sample_of_longer_histories_with_joiners_or_init() {
+    let histories = seeds(9, 180).flat_map(|seed| {
+        let (source, layout) = JOINERS_AND_INIT[seed as usize % JOINERS_AND_INIT.len()];
+        sampled_for(seed, source, layout)
+    });
+    check(&Vec::from_iter(histories));
 }
 
 /// A random sample would rarely hit all disks twice.

@@ -32,7 +32,26 @@ pub(super) fn outcome(history: &History) -> Outcome {
     let has_no_disk_left =
         effects.iter().rfind(|it| it.event == ReturnEmpty).is_some_and(|it| it.agents.len() == 3);
 
-    match (history.source, history.layout) {
+    let founders = history.source.founders().unwrap_or(0);
+    let hits_founder = |events: &[Event]| {
+        effects.iter().any(|it| events.contains(&it.event) && it.agents.iter().any(|agent| *agent < founders))
+    };
+
+    // An operator who repeats `init` does what `expect` does.
+    let source = if history.source == Init { Dns } else { history.source };
+    match (source, history.layout) {
+        // cluster.md, "Founders": the cluster lives as long as its founders in memory, and the others follow them.
+        (FewFounders(_), Memory) | (_, FiveInMemory | MemoryFirst) => {
+            if hits_founder(&[ReturnAtNewAddress]) {
+                Outcome::MayNeedOperator
+            } else if founders == 1 && !has_power_cut && !hits_founder(&[Stop, Crash]) {
+                Outcome::SameCluster
+            } else {
+                Outcome::AnyCluster
+            }
+        }
+        (FewFounders(_), _) if moved_disks > 0 || allows_two_clusters(history) => Outcome::MayNeedOperator,
+
         // cluster.md, "Founders": the list must follow founders that move.
         (Founders, Memory) if moved_in_memory > 0 => Outcome::MayNeedOperator,
         (Founders, _) if moved_disks > 1 || moved_disks > 0 && lost_disks > 0 => Outcome::MayNeedOperator,
@@ -95,9 +114,22 @@ pub(super) fn allows_two_clusters(history: &History) -> bool {
     let effects = history.effects();
     match history.source {
         Dns => hides_running_agent(&effects) || have_all_forgotten_unlisted_disks(history),
-        Founders => history.layout != Disks && count(&effects, &[ReturnEmpty], true) >= 3,
-        Hints => false,
+        Founders => {
+            history.layout != Disks
+                && history.layout != MemoryFirst
+                && count(&effects, &[ReturnEmpty], true) >= 3
+        }
+        FewFounders(_) => history.layout == Disks && loses_founder_out_of_reach(history),
+        Init | Hints => false,
     }
+}
+
+/// Whether the only founder returns with a new disk, and its cluster may be unable to call it.
+fn loses_founder_out_of_reach(history: &History) -> bool {
+    let effects = history.effects();
+    let has_lost_disk = effects.iter().any(|it| it.event == ReturnEmpty && it.agents.contains(&0));
+    let hinders = |it: &Effect| it.agents != [0] || [Partition, ReturnAtNewAddress].contains(&it.event);
+    has_lost_disk && (history.ending == PowerCut || effects.iter().any(hinders))
 }
 
 /// Whether DNS at some time lists no disk, and enough agents in memory for a bootstrap, which have all restarted meanwhile.

@@ -62,7 +62,7 @@ impl History {
                 Outcome::SameCluster => assert!(fleet.settled().await == first, "the cluster was replaced"),
                 Outcome::AnyCluster => _ = fleet.settled().await,
                 // All agents join a cluster that has survived, unless their list of founders is outdated.
-                Outcome::MayNeedOperator if promise.is_some() && self.source != Source::Founders => {
+                Outcome::MayNeedOperator if promise.is_some() && self.source.founders().is_none() => {
                     fleet.settled().await;
                 }
                 Outcome::MayNeedOperator => {
@@ -107,22 +107,30 @@ impl History {
             if matches!(self.layout, Layout::MixedWithLearners | Layout::DisksWithLearner) { 3 } else { 5 };
         for (agent, machine) in machines.iter().enumerate() {
             fleet.configure(agent, move |builder| {
-                let builder = builder.ttl_max(TTL_MAX).memory_ttl_max(TTL_MAX).voters_max(voters_max);
+                let builder = builder.ttl_max(TTL_MAX).voters_max(voters_max);
                 builder.default_dead_after().forget_after(300 * S)
             });
             if !machine.has_disk {
                 fleet.keep_in_memory(agent);
             }
-            if self.source == Source::Founders {
-                fleet.set_founders(agent, 0..3);
+            if let Some(founders) = self.source.founders() {
+                fleet.set_founders(agent, 0..founders);
+            }
+            if self.source == Source::Init {
+                fleet.set_discovery(agent, None);
+                fleet.repeat_init();
             }
         }
+
+        // Founders in memory keep most of the votes.
+        let founders_in_memory = self.source.founders().filter(|_| !machines[0].has_disk);
+        let voters_max = founders_in_memory.map_or(voters_max, |founders| 2 * founders - 1);
 
         fleet.start(0..3);
         if self.source == Source::Hints {
             init(fleet, 0).await.unwrap();
         }
-        await_voters(fleet, 3).await;
+        await_voters(fleet, voters_max.min(3)).await;
 
         fleet.start(3..machines.len());
         await_voters(fleet, machines.len().min(voters_max)).await;
@@ -141,7 +149,11 @@ impl History {
     /// Returns the promise that still stands.
     async fn play(&self, fleet: &Fleet) -> Option<Promise> {
         let mut promise = ask_status(fleet).await;
-        assert!(promise.is_some_and(|promise| promise.failures > 0), "the new cluster survives nothing");
+        let has_one_voter = fleet.voters(0).len() == 1;
+        assert!(
+            promise.is_some_and(|it| it.failures > 0 || has_one_voter),
+            "the new cluster survives nothing"
+        );
 
         for effect in self.effects() {
             apply(fleet, &effect).await;

@@ -35,10 +35,10 @@ Variables on a replica, with which `from_env` forms or finds the cluster:
 
 Your environment is passed on, except for the variables for proxies and those of
 leasehold, which belong to another cluster. These are passed on all the same:
-LEASEHOLD_TTL, LEASEHOLD_TTL_MAX, LEASEHOLD_MEMORY_TTL_MAX, LEASEHOLD_PROFILE,
-LEASEHOLD_CLUSTER_NAME, LEASEHOLD_DEAD_AFTER, LEASEHOLD_FORGET_AFTER,
-LEASEHOLD_VOTERS_MAX, LEASEHOLD_VOTERS_MIN, LEASEHOLD_QUOTA, LEASEHOLD_HTTP,
-LEASEHOLD_HTTP_TOKEN_FILE and LEASEHOLD_LOG_FORMAT.
+LEASEHOLD_TTL, LEASEHOLD_TTL_MAX, LEASEHOLD_PROFILE, LEASEHOLD_CLUSTER_NAME,
+LEASEHOLD_DEAD_AFTER, LEASEHOLD_FORGET_AFTER, LEASEHOLD_VOTERS_MAX,
+LEASEHOLD_VOTERS_MIN, LEASEHOLD_QUOTA, LEASEHOLD_HTTP, LEASEHOLD_HTTP_TOKEN_FILE
+and LEASEHOLD_LOG_FORMAT.
 
 Faults: the main fault of a round hits a holder, and outlasts its ttl by 3 to
 4.5 s. One or two more faults overlap it, and hit the next holder, the leader or

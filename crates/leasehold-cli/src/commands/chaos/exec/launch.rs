@@ -22,10 +22,11 @@ const PORT: u16 = 7100;
 /// Shorter than in production, so that more leases expire in a run.
 const DEFAULT_TTL: &str = "3s";
 /// The variables that decide the ttl. With any of them, [`DEFAULT_TTL`] doesn't apply.
-const TTL_VARIABLES: [&str; 4] =
-    ["LEASEHOLD_TTL", "LEASEHOLD_TTL_MAX", "LEASEHOLD_MEMORY_TTL_MAX", "LEASEHOLD_PROFILE"];
+const TTL_VARIABLES: [&str; 3] = ["LEASEHOLD_TTL", "LEASEHOLD_TTL_MAX", "LEASEHOLD_PROFILE"];
 /// The user's further variables that the hosts get. The others have the addresses, files or rights of another cluster.
-const PASSED_VARIABLES: [&str; 9] = [
+const PASSED_VARIABLES: [&str; 10] = [
+    // The agents refuse it, and say why.
+    "LEASEHOLD_MEMORY_TTL_MAX",
     "LEASEHOLD_CLUSTER_NAME",
     "LEASEHOLD_DEAD_AFTER",
     "LEASEHOLD_FORGET_AFTER",
@@ -57,10 +58,9 @@ pub(super) fn passed_variables() -> Vec<(&'static str, String)> {
 /// The bootstrap wait with the user's settings. The agents report a mistake in them.
 pub(super) fn wait_of_new_cluster() -> Duration {
     let is_wan = variables::value("LEASEHOLD_PROFILE").is_some_and(|name| name.eq_ignore_ascii_case("wan"));
-    let limit =
-        variables::value("LEASEHOLD_TTL_MAX").or_else(|| variables::value("LEASEHOLD_MEMORY_TTL_MAX"));
+    let limit = variables::value("LEASEHOLD_TTL_MAX");
     let default = if is_wan { Timing::wan() } else { Timing::default() };
-    limit.and_then(|text| parse_duration(&text).ok()).unwrap_or(default.memory_ttl_max)
+    limit.and_then(|text| parse_duration(&text).ok()).unwrap_or(default.ttl_max_default)
 }
 
 pub(super) fn agent_address(host: usize) -> String {

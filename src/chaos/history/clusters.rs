@@ -1,0 +1,51 @@
+//! What each cluster of a run has done. The [log](super::History::log) can't tell that, because each cluster numbers its
+//! entries anew.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use crate::{state_machine::Event, types::LeaseId};
+
+/// One cluster.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ClusterRun {
+    pub(crate) leases: BTreeMap<LeaseId, LeaseRun>,
+    /// For each process, by its index: the last time at which it was the first to apply an entry.
+    pub(crate) last_commits: BTreeMap<usize, Duration>,
+    last_index: u64,
+}
+
+/// One lease in the log of its cluster.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct LeaseRun {
+    pub(crate) granted: Duration,
+    pub(crate) ttl: Duration,
+    pub(crate) ended: Option<Duration>,
+}
+
+impl ClusterRun {
+    /// A process has applied an entry.
+    pub(in crate::chaos) fn add(&mut self, process: usize, at: Duration, index: u64, events: &[Event]) {
+        // Every member applies each entry, and the first time counts.
+        for event in events {
+            match event {
+                Event::Granted { lease_id, ttl_ms, .. } => {
+                    let ttl = Duration::from_millis(*ttl_ms);
+                    self.leases.entry(*lease_id).or_insert(LeaseRun { granted: at, ttl, ended: None });
+                }
+                Event::Ended { lease_id, .. } => {
+                    self.leases.entry(*lease_id).and_modify(|lease| lease.ended = lease.ended.or(Some(at)));
+                }
+                _ => {}
+            }
+        }
+
+        if index > self.last_index {
+            self.last_index = index;
+            self.last_commits.insert(process, at);
+        }
+    }
+
+    pub(crate) fn first_grant(&self) -> Option<Duration> {
+        self.leases.values().map(|lease| lease.granted).min()
+    }
+}

@@ -1,0 +1,29 @@
+//! [`Origin`]: the facts about a cluster's past that rule L12 needs after all its agents have restarted.
+
+use serde::{Deserialize, Serialize};
+
+use super::LeaseTable;
+
+/// The format version from which a table has an origin, and a further `Bootstrap` raises its tokens.
+pub(crate) const ORIGIN_VERSION: u8 = 6;
+
+/// See the module's documentation.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Origin {
+    /// Whether the cluster was formed with this version or a later one (`src/agent/fleet/ttl_limit.rs`).
+    pub(crate) has_default_limit: bool,
+    /// Whether it has had a member in memory that could vote, and so help to form another cluster
+    /// (`src/agent/fleet/reopening.rs`).
+    pub(crate) has_had_memory: bool,
+}
+
+impl LeaseTable {
+    pub(crate) fn origin(&self) -> Origin {
+        self.origin
+    }
+
+    /// The membership has a member in memory that may vote.
+    pub(crate) fn note_member_in_memory(&mut self) {
+        self.origin.has_had_memory |= self.version >= ORIGIN_VERSION;
+    }
+}

@@ -7,11 +7,30 @@
 
 use std::time::Duration;
 
-use super::{RELEASE_TIMEOUT, acquire::LeaseContext};
+use super::{
+    RELEASE_TIMEOUT, acquire::LeaseContext, command_queue::Command, pending_releases::PendingRelease,
+};
 use crate::{rpc::Call, runtime, state_machine::Outcome};
 
 /// Some failures are reported at once, and would otherwise cause a busy loop.
 const PAUSE: Duration = Duration::from_millis(200);
+
+impl PendingRelease {
+    /// Sends a release again whose time is over.
+    pub(super) fn repeat(self, exit_code: Option<i32>) {
+        let context = self.context().clone();
+        if !context.renewer.is_recalling() {
+            return context.repeat_in_background(Call::release(self.lease_id(), exit_code));
+        }
+
+        // A stop ends the tasks in the background. It waits for a release that stays pending, or warns of it.
+        let queue = context.queue.clone();
+        context.requester.spawn(Box::pin(async move {
+            runtime::sleep(PAUSE).await;
+            queue.push(Command::Release(self, exit_code), RELEASE_TIMEOUT);
+        }));
+    }
+}
 
 impl LeaseContext {
     /// Sends the call until it is answered, the cluster is replaced, or the agent or client stops. Nothing waits for it.

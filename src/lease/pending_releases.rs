@@ -72,7 +72,7 @@ impl PendingRelease {
         Self { context: context.clone(), name: name.cloned(), key }
     }
 
-    pub(super) fn context(&self) -> &LeaseContext {
+    pub(super) fn context(&self) -> &Arc<LeaseContext> {
         &self.context
     }
 

@@ -204,6 +204,21 @@ fn close_waits_for_many_releases_as_long_as_the_cluster_answers_them() {
 }
 
 #[test]
+fn close_repeats_a_release_whose_own_time_ends_meanwhile() {
+    with_machines(async |Machines { sim, client, .. }, log| {
+        let lease = client.lease(NAME).ttl(6 * TTL).acquire().await.unwrap();
+        (0..3).for_each(|to| sim.nemesis(NemesisOp::Cut { from: 3, to }));
+        drop(lease);
+        sim.sleep(9 * S).await;
+
+        let began = sim.now();
+        client.close().await;
+        assert!((2 * S..3 * S).contains(&(sim.now() - began)));
+        assert_eq!(log.take("no majority has confirmed their release").len(), 1);
+    });
+}
+
+#[test]
 fn lead_while_lets_its_lease_expire_when_it_drops_the_work() {
     for (end, warnings) in [("revocation", 0), ("shutdown", 1), ("close", 1)] {
         with_machines(async |machines, log| {

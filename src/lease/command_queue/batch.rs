@@ -93,15 +93,18 @@ impl Queued {
         }
         // As between two attempts of one request: after the clock went back, no ttl may count from the first copy (rule L1).
         answer.repeated |= self.may_have_effect || self.deadline.clock_went_back();
-        if let (Command::Release(release, exit_code), Err(error)) = (&self.command, &answer.result) {
-            let name = release.name().map(tracing::field::display);
-            tracing::debug!(name, %error, "the release of a lease was not confirmed");
-            if error.is_transient() && !answer.is_for_old_cluster {
-                release.context().repeat_in_background(Call::release(release.lease_id(), *exit_code));
-            }
-        }
+
         // Before the caller goes on, and perhaps tries to acquire the name again.
-        drop(self.command);
+        match (self.command, &answer.result) {
+            (Command::Release(release, exit_code), Err(error)) => {
+                let name = release.name().map(tracing::field::display);
+                tracing::debug!(name, %error, "the release of a lease was not confirmed");
+                if error.is_transient() && !answer.is_for_old_cluster {
+                    release.repeat(exit_code);
+                }
+            }
+            (command, _) => drop(command),
+        }
         let _ = self.reply.send((answer, wave));
     }
 }

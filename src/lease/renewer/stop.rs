@@ -286,8 +286,9 @@ impl Unconfirmed<'_> {
         let mut last_change = Stopwatch::start();
         while last_change.elapsed() < patience {
             runtime::sleep(LOOK_INTERVAL).await;
-            if self.count() != last_count {
-                last_count = self.count();
+            let count = self.count();
+            if count != last_count {
+                last_count = count;
                 last_change = Stopwatch::start();
             }
         }

@@ -131,7 +131,34 @@ async def cancels_its_task(write):
     write.task.cancel()
 
 
-@pytest.mark.parametrize("give_up", [times_out, wait_for_times_out, shield_times_out, wait_times_out, cancels_its_task])
+async def shield_is_cancelled(write):
+    shield = asyncio.shield(asyncio.to_thread(write))
+    asyncio.get_running_loop().call_later(0.05, shield.cancel)
+    with suppress(asyncio.CancelledError):
+        await shield
+
+
+async def other_part_of_gather_fails(write):
+    async def fail():
+        await write.begun()
+        raise ZeroDivisionError
+
+    with suppress(ZeroDivisionError):
+        await asyncio.gather(asyncio.to_thread(write), fail())
+
+
+WAYS_TO_GIVE_UP = [
+    times_out,
+    wait_for_times_out,
+    shield_times_out,
+    shield_is_cancelled,
+    wait_times_out,
+    other_part_of_gather_fails,
+    cancels_its_task,
+]
+
+
+@pytest.mark.parametrize("give_up", WAYS_TO_GIVE_UP)
 def test_timeout_inside_nested_blocks_keeps_both_names(client, other, name, write, give_up):
     async def main():
         async with client.lock(name, ttl=LONG) as outer, client.lock(f"inner/{name}", ttl=LONG) as inner:

@@ -160,6 +160,8 @@ def test_job_runs_once_per_period(client: Client, other: Client, name: str) -> N
         raise ZeroDivisionError
     with pytest.raises(leasehold.AlreadyFailed, match="failed on"), other.lock(name, once_per=3600):
         pass
+    with pytest.raises(leasehold.AlreadyFailed):
+        other.lock(name, once_per=3600).acquire()
     with other.lock(name, once_per=3600, retry_failed=True):
         pass
     for each in (client, other):

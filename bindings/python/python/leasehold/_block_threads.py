@@ -57,7 +57,8 @@ class BlockThreads:
 
     def _add(self, call: _ThreadCall) -> None:
         task = self._task()
-        self._calls[call] = task is not None and (task is call.task or _is_in_timed_wait(task))
+        is_awaited = task is not None and (task is call.task or _is_in_timed_wait(task) or _is_wrapped(call.task))
+        self._calls[call] = is_awaited
         self._lease.add_thread()
 
     def _remove(self, call: _ThreadCall) -> None:
@@ -74,6 +75,12 @@ def _is_in_timed_wait(task: asyncio.Task[Any]) -> bool:
             return True
         awaited = getattr(awaited, "cr_await", None)
     return False
+
+
+def _is_wrapped(task: asyncio.Task[Any] | None) -> bool:
+    """`shield` and `gather` can end while this task goes on. Only their callbacks show that they wait for it."""
+    callbacks = getattr(task, "_callbacks", None) or ()
+    return any(getattr(callback, "__module__", None) == "asyncio.tasks" for callback, _ in callbacks)
 
 
 class _Link(NamedTuple):

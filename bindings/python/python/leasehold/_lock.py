@@ -17,7 +17,7 @@ from ._arguments import Duration, refuse_keywords, timeout_seconds
 from ._blocks import Block, Blocks, Exit, ExitMethod, find_entry
 from ._callers import Caller
 from ._decorator import under_lock
-from ._errors import LeaseLost, NotAcquired
+from ._errors import AlreadyFailed, LeaseLost, NotAcquired
 from ._guesses import question, refuse_await
 from ._lease import Lease
 from ._names import Names
@@ -121,7 +121,9 @@ class Lock:
         """Acquires a lease, and waits for its turn, in FIFO order.
 
         Returns `None` if the name did not become free within `blocking_timeout` seconds, or if `blocking` is false
-        and the name is not free now. The arguments replace those of the lock; `math.inf` is no limit.
+        and the name is not free now. The arguments replace those of the lock; `math.inf` is no limit. With
+        `once_per`, it also returns `None` if the job has run in this period, but raises `AlreadyFailed` if that run
+        has failed.
 
         With a positive timeout, the call ends at most a second after it, also if `blocking` is false or the cluster
         doesn't answer. A free name is granted with any timeout, if the cluster answers in that time. Zero is the same
@@ -142,7 +144,7 @@ class Lock:
             return attempt.hold()
         except BaseException as error:
             attempt.give_up()
-            if isinstance(error, NotAcquired):
+            if isinstance(error, NotAcquired) and not isinstance(error, AlreadyFailed):
                 return None
             raise
 
@@ -161,7 +163,7 @@ class Lock:
             return attempt.hold()
         except BaseException as error:
             attempt.give_up()
-            if isinstance(error, NotAcquired):
+            if isinstance(error, NotAcquired) and not isinstance(error, AlreadyFailed):
                 return None
             raise
 

@@ -152,6 +152,7 @@ async fn demo(store: &Store) -> Result<()> {
     }
 
     cluster.heal();
+    drop(previous);
     cluster.shutdown().await;
     print_table(store).await
 }

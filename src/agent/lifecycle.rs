@@ -41,7 +41,7 @@ enum Status {
     /// Its storage or its Raft node has failed, a copy of it has started, or it is alone beside the cluster to join. It refuses
     /// requests, and waits for the shutdown.
     Failed,
-    /// It releases its leases, hands leadership over, and stops its parts.
+    /// It ends its leases, hands leadership over, and stops its parts.
     ShuttingDown(ShutdownCause),
     /// Its port and its data directory are free.
     Down(ShutdownCause),

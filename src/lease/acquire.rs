@@ -230,7 +230,7 @@ impl LeaseRequest {
     /// - The kill also ends an embedded agent and all other work of the process, so let a supervisor restart it. A stop in a debugger
     ///   leads to the kill, and so does a fault in a test with real agents. The end of a
     ///   [`TestCluster`](crate::test_cluster::TestCluster) disarms its leases. In a simulation, only the simulated process crashes.
-    /// - The lease survives a shorter outage than without a watchdog: 47 % of its ttl instead of two thirds. A suspend of the machine
+    /// - The lease survives a shorter outage than without a watchdog: 46 % of its ttl instead of two thirds. A suspend of the machine
     ///   that outlasts the lease kills the process when the machine wakes up.
     /// - The kill stops neither a child process nor a request that is on its way to another machine.
     /// - A large process takes time to die, so the next holder should retry the resource's file lock for a moment. A process

@@ -86,7 +86,9 @@ fn library_frees_no_name_before_the_kill() {
         let log = RecordedLog::start();
         let script = async |sim: Sim| {
             let agent = sim.ready(0).await;
-            let lease = hold(&sim).await;
+
+            // A leave waits for the program and then for a new leader, and must end before the kill.
+            let lease = agent.lease(NAME).ttl(2 * TTL).watchdog().acquire().await.unwrap();
             match end {
                 "revocation" => drop(agent.revoke(NAME, "maintenance").await.unwrap()),
                 "shutdown" => agent.shutdown().await,

@@ -79,7 +79,7 @@ Example:
   leasehold remove agent-4 --connect app:7100";
 
 pub(crate) const LEAVE_HELP: &str = "\
-The agent releases its leases, hands over leadership, leaves the cluster and
+The agent ends its leases, hands over leadership, leaves the cluster and
 exits with code 0. Exit code 1 if it can't leave within 10 s because the
 cluster needs its vote; then it keeps running, without its leases. The only
 voter waits some seconds for a member that can take over, and is refused if none

@@ -80,9 +80,6 @@ impl Peers {
     ///   ends after 30 s, or as soon as a member of its cluster has a leader.
     /// - A machine without a network first waits up to 15 s for a network, also for `init`. Then it goes on alone. So the directories of
     ///   a replaced cluster can still cause [split brain](crate::guide::guarantees#split-brain) if they connect later.
-    ///
-    /// Founders with hints and without data directories log a warning at their start, because they bootstrap whenever they all restart
-    /// and reach no other peer. If their new cluster meets a working cluster during its bootstrap wait, it gives way, and no lease is lost.
     #[must_use]
     pub fn hints() -> Self {
         Self { is_complete: false, list: Arc::default() }

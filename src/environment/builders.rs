@@ -106,7 +106,7 @@ impl AgentBuilder {
         if variables.is_set("MEMORY_TTL_MAX") {
             variables.refuse(
                 "MEMORY_TTL_MAX",
-                "this setting is gone; give its value to LEASEHOLD_TTL_MAX (--ttl-max)",
+                "this setting is gone; give its value to LEASEHOLD_TTL_MAX (--ttl-max), which limits the ttl also with data directories",
             );
         }
         if variables.is_on("DANGER_HOLDERS_GONE") {

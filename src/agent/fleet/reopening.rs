@@ -7,7 +7,7 @@
 //! **So a cluster that has had members in memory first observes the bootstrap wait, and then raises its tokens to the
 //! wall clock, unless it is continuous.** A node is *continuous* once it knows that no such cluster lies in between:
 //!
-//! - its cluster has never had members in memory, or has no durable voter, or the agent has no complete list;
+//! - its cluster has never had members in memory, or has no durable voter;
 //! - or it has raised the tokens itself;
 //! - or another member says that it is continuous. That member has run ever since, and no cluster forms beside a listed
 //!   agent that knows one.
@@ -16,7 +16,7 @@
 //! name, and renewals go on.
 //!
 //! The tokens decide which cluster is newer (`forming/belonging/succession.rs`). They rise only at the end of the wait,
-//! so a cluster that still runs replaces this one if the two meet before. With hints they never rise, because a stale
+//! so a cluster that still runs replaces this one if the two meet before. Without a complete list they never rise, because a stale
 //! directory would become the newest cluster.
 
 use std::{sync::Arc, time::Duration};
@@ -50,7 +50,7 @@ impl Reopening {
     /// For a leader: what is left of the wait. `None` if it may grant.
     pub(crate) fn time_left(&self) -> Option<Duration> {
         let NodeContext { settings, meetings, .. } = &self.context;
-        if *meetings.is_continuous.borrow() || !self.may_have_had_gap() {
+        if *meetings.is_continuous.borrow() || !self.has_complete_list() || !self.may_have_had_gap() {
             return None;
         }
         Some(self.earliest.since(settings.clock.now()))
@@ -69,21 +69,33 @@ impl Reopening {
         }
     }
 
+    fn has_complete_list(&self) -> bool {
+        self.context.settings.discovery().is_some_and(|discovery| discovery.list_kind() == ListKind::Complete)
+    }
+
     fn may_have_had_gap(&self) -> bool {
         injected!(ReopensWithOldTokens => return false);
-        let NodeContext { settings, consensus, replica, .. } = &self.context;
+        let NodeContext { consensus, replica, .. } = &self.context;
         let has_had_memory = replica.read().table().origin().has_had_memory;
         has_had_memory
-            && settings.discovery().is_some_and(|discovery| discovery.list_kind() == ListKind::Complete)
             && consensus.membership().members.values().any(|seat| seat.is_voter && !seat.member.in_memory)
     }
 
     /// Runs until the node is continuous.
     pub(crate) async fn run(self: Arc<Self>) {
         let NodeContext { settings, consensus, replica, meetings, .. } = &self.context;
+        // Such an agent never waits, so it can't vouch for the others.
+        if !self.has_complete_list() {
+            return;
+        }
+
         let mut has_logged = false;
         loop {
-            // An older table may lack the members in memory.
+            // An older table may lack the members in memory. So the table must be of a leader that is heard now.
+            if !consensus.has_quorum() {
+                runtime::sleep(settings.timing.heartbeat).await;
+                continue;
+            }
             let leadership = consensus.leadership();
             let (entry, is_bootstrapped, term) = {
                 let reading = replica.read();

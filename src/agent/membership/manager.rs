@@ -395,7 +395,11 @@ impl MembershipManager {
         let cluster = view.cluster_view(self);
         match cluster.removal_of(node, self.settings.voters_min()) {
             Some(change) => self.execute(&view, change).await,
-            None if cluster.is_needed_by_founders(node) => refuse_for_founders(&view, node, "be removed"),
+            None if cluster.is_needed_by_founders(node)
+                || cluster.breaks_founders_majority(&BTreeSet::new(), &[node].into()) =>
+            {
+                refuse_for_founders(&view, node, "be removed")
+            }
             None => refused(format!(
                 "{} can't be removed now: it is the leader, or the cluster could lose its majority, \
                  because other voters can't be reached; see `members`",

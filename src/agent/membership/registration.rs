@@ -481,7 +481,7 @@ impl Registration {
         // A leader of this release has refused nothing, but the older members set the limit of the ttl.
         if !self.live.former_limit.is_known() {
             let members = self.consensus.membership().members.into_values().map(|seat| seat.member);
-            let older = members.filter(|member| member.version < ORIGIN_VERSION && member.ttl_max_ms == 0);
+            let older = members.filter(|member| member.version < ORIGIN_VERSION);
             self.learn_former_limit(older.take(VOTERS_MAX).map(|member| member.addr).collect()).await;
         }
 

@@ -94,7 +94,9 @@ impl Setup {
             });
             RUNNING.set(None);
             let violation = fleet.state.borrow_mut().violation.take();
-            let allows_two_clusters = fleet.observer(|observer| observer.allows_two_clusters);
+            let has_second_fleet = !fleet.state.borrow().strangers.is_empty();
+            let allows_two_clusters =
+                has_second_fleet || fleet.observer(|observer| observer.allows_two_clusters);
             (violation, panic, allows_two_clusters, fleet.report())
         });
         RUNNING.set(None);
@@ -102,10 +104,10 @@ impl Setup {
         let report = report.map_err(|error| error.to_string())?;
         let (violation, panic, allows_two_clusters, events) = report.value;
         let second_cluster = check::l12(&report.history).pop().filter(|_| !allows_two_clusters);
-        let violations =
-            Vec::from_iter(violation.into_iter().chain(second_cluster.map(|found| found.to_string())));
-        let reason = if violations.is_empty() { panic } else { Some(violations.join("; ")) };
-        reason.map_or(Ok(()), |reason| Err(format!("{reason} {events}")))
+        let reasons = Vec::from_iter(
+            [violation, second_cluster.map(|found| found.to_string()), panic].into_iter().flatten(),
+        );
+        if reasons.is_empty() { Ok(()) } else { Err(format!("{} {events}", reasons.join("; "))) }
     }
 }
 

@@ -212,6 +212,8 @@ fn recovered_cluster_waits_for_a_lease_from_before_the_recovery_that_is_still_re
 #[ignore = "takes long without optimisation; .ci/full runs it"]
 fn wait_for_older_leases_outlives_the_learner_that_was_told_and_all_voters() {
     tell(Storage::Disks, async |fleet| {
+        // The new agents have a lower limit, which is an exception of rule L12.
+        fleet.observer(|observer| observer.allows_two_clusters = true);
         (0..3).for_each(|agent| fleet.configure(agent, |builder| builder.ttl_max(LONG_TTL)));
         fleet.start(0..3);
         fleet.settled_within(2 * LONG_TTL).await;

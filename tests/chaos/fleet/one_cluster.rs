@@ -74,6 +74,36 @@ fn new_cluster_of_a_founder_gives_way_to_the_working_one() {
     tell(Storage::Disks, founder_returns_with_a_new_disk);
 }
 
+#[test]
+fn two_founders_with_new_disks_both_give_way() {
+    tell(Storage::Disks, async |fleet| {
+        let cluster = found(fleet, 2, 5).await;
+        fleet.wipe(0..2);
+        fleet.partition(&[0, 1], &[2, 3, 4]);
+        fleet.start(0..2);
+        let waits =
+            |agent| fleet.handle(agent)?.waiting_for().filter(|it| it.contains("a new cluster waits"));
+        fleet.until(10 * S, "the founders form a cluster", || waits(0).is_some()).await;
+
+        fleet.apply(NemesisOp::HealAll);
+        assert_eq!(fleet.settled().await, cluster);
+    });
+}
+
+#[test]
+fn founder_that_was_removed_meanwhile_gives_way_too() {
+    tell(Storage::Disks, async |fleet| {
+        let cluster = found(fleet, 1, 4).await;
+        fleet.wipe([0]);
+        let members = || fleet.agent(1).unwrap().status().members.len();
+        fleet.until(30 * S, "the founder is removed", || members() == 3).await;
+
+        fleet.sleep(fleet.random_duration(S, 6 * S)).await;
+        fleet.start([0]);
+        assert_eq!(fleet.settled().await, cluster);
+    });
+}
+
 pub(super) async fn init_beside_silent_agents(fleet: &Fleet) {
     (0..4).for_each(|agent| fleet.set_discovery(agent, None));
     fleet.start(0..3);
@@ -115,8 +145,15 @@ fn only_member_waits_for_the_silent_founders_in_its_settings() {
 /// DNS drops each agent that has ended. So the agents in memory know nothing of the others.
 pub(super) async fn disks_return_after_a_cluster_in_memory(fleet: &Fleet) {
     (3..6).for_each(|agent| fleet.keep_in_memory(agent));
+    for agent in 0..6 {
+        fleet.configure(agent, |builder| builder.ttl_max(TTL_MAX).voters_max(3));
+    }
     fleet.start(0..3);
     fleet.settled().await;
+
+    // This directory knows of no member in memory, so it must not vouch that there were none.
+    fleet.apply(NemesisOp::Crash(2));
+    fleet.sleep(2 * S).await;
     fleet.start(3..6);
     let cluster = fleet.settled().await;
     fleet.sleep(S).await;

@@ -86,15 +86,17 @@ fn restarted_agent_returns_through_the_leader_that_calls_it() {
 
 #[test]
 fn restarted_founder_returns_through_the_leader_when_the_other_founders_have_left() {
-    tell(Storage::Memory, async |fleet| {
+    tell(Storage::Disks, async |fleet| {
         (0..5).for_each(|agent| fleet.set_founders(agent, 0..3));
-        (1..3)
-            .for_each(|agent| fleet.configure(agent, |builder| builder.ttl_max(TTL_MAX).leave_on_stop(true)));
         fleet.start(0..5);
         let cluster = fleet.settled().await;
-        fleet.stop([1, 2]);
-        fleet.stopped().await;
+        for founder in [1, 2] {
+            fleet.ready(founder).await.leave().await.unwrap();
+            fleet.apply(NemesisOp::Crash(founder));
+        }
         fleet.until(10 * S, "the later agents vote", || fleet.voters(0) == [0, 3, 4]).await;
+
+        fleet.wipe([0]);
         fleet.start([0]);
         assert_eq!(fleet.settled_within(15 * S).await, cluster);
     });

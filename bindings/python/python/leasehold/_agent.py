@@ -42,7 +42,10 @@ def _start_agent(from_env: bool, given: dict[str, Any]) -> _native.Handle:
     refuse_eventlet()
     check_name(given.get("name"))
     if given.get("memory_ttl_max") is not None:
-        raise Rejected("the setting memory_ttl_max is gone; give its value to ttl_max (--ttl-max)")
+        raise Rejected(
+            "the setting memory_ttl_max is gone; give its value to ttl_max (--ttl-max), "
+            "which limits the ttl also with data directories"
+        )
 
     conversions: list[tuple[str, Callable[[Any], object]]] = [
         ("name lan expect profile learner_only zone leave_on_stop voters_max voters_min", lambda value: value),

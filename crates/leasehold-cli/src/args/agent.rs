@@ -378,5 +378,7 @@ pub(crate) enum Profile {
 }
 
 fn refuse_memory_ttl_max(_: &str) -> Result<Duration, &'static str> {
-    Err("this setting is gone; give its value to --ttl-max (LEASEHOLD_TTL_MAX)")
+    Err(
+        "this setting is gone; give its value to --ttl-max (LEASEHOLD_TTL_MAX), which limits the ttl also with data directories",
+    )
 }

@@ -193,8 +193,9 @@ impl MemberState {
         }
 
         // Others may give up for this cluster once its bootstrap entry is committed. Only the leader knows that none is under way.
+        // The last founders can elect no leader when the others have given way, and so can commit nothing.
         let may_be_bootstrapped = node.has_commands || self.has_proposed_bootstrap;
-        if !node.is_leader || may_be_bootstrapped {
+        if may_be_bootstrapped || !node.is_leader && !node.voters.have_left_in(view) {
             return None;
         }
 

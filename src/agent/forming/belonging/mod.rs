@@ -117,10 +117,12 @@ impl Rules {
         self.founding == Founding::AsFounder && !self.skips_bootstrap_wait
     }
 
-    /// Whether a member has nothing of its cluster that must survive it. With discovery, that is so until its data directory has an
-    /// entry for the lease table: its cluster may never have got going, and it has helped to grant nothing.
+    /// Whether a member has nothing of its cluster that must survive it. That is so until its data directory has an entry for
+    /// the lease table: its cluster may never have got going, and it has helped to grant nothing. But a durable founder with
+    /// a fixed list keeps its promise.
     fn can_forget(&self, has_commands: bool) -> bool {
-        !self.is_durable || self.has_discovery() && !has_commands
+        let keeps_promise = !self.has_discovery() && self.founding == Founding::AsFounder;
+        !self.is_durable || !keeps_promise && !has_commands
     }
 }
 

@@ -366,6 +366,7 @@ impl Newcomer<'_> {
     /// The names and hosts that keep a cluster from forming, by itself or by command, and why. Silence is no consent.
     fn hosts_in_the_way(&self) -> Hindrances {
         injected!(InitIgnoresSilence => if self.is_commanded { return Hindrances::new() });
+        injected!(FormsAfterTimeout => if self.is_commanded { return Hindrances::new() });
         let View { own, round } = self.view;
         if !round.listing.is_complete() {
             return self.silent_in_settings.clone();

@@ -125,7 +125,7 @@ impl Opening {
         };
         if let Some(empty) = directory.as_ref().filter(|it| !it.has_log) {
             // The cluster may never have been formed, and no majority counts on this member.
-            if has_discovery && empty.has_cluster {
+            if empty.has_cluster && context.rules.can_forget(false) {
                 return context.start_over(if empty.has_promised { Loss::NeverFormed } else { Loss::NoLog });
             }
             // The original may be running or starting. Without a promise to other founders, nothing is lost with this member.

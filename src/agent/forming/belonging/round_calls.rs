@@ -191,16 +191,17 @@ fn with_fixed_list(context: &mut Context, situation: Situation, knows_other_clus
         // An election is no reason to ask.
         Some(members) if members.is_in_election() => unnamed.clear(),
         Some(members) if members.is_behind => named = &listed | &members.other_voters,
-        Some(Members { known, missed, .. }) => {
+        Some(Members { known, missed, is_leader, .. }) => {
             // The call also tells an agent without a cluster where this one is.
             if !context.rules.fixed_membership {
                 named = &missed - &known;
             }
 
-            // Listed agents that are no members have usually ended.
+            // Listed agents that are no members have usually ended. But a founder may return with a new disk, and the
+            // leader must find it within its bootstrap wait.
             if knows_other_cluster {
                 named.extend(&listed - &known);
-            } else if context.contacts.is_rare_turn(context.now) {
+            } else if is_leader || context.contacts.is_rare_turn(context.now) {
                 unnamed.extend(&listed - &known);
             }
         }

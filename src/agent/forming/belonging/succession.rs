@@ -42,8 +42,8 @@
 //! - The members of a provisional cluster say that it has no leader. So no agent of any release gives up for it before
 //!   its bootstrap entry, which sets its first token, is committed.
 //! - Only its leader gives way, and only while it has neither stored nor proposed that entry. The remaining members may
-//!   elect another leader, which gives way in turn. Meanwhile the reports of the working cluster keep the provisional
-//!   one in its bootstrap wait.
+//!   elect another leader, which gives way in turn, and the last ones follow when they lack a majority. Meanwhile the
+//!   reports of the working cluster keep the provisional one in its bootstrap wait.
 //!
 //! # A cluster that has ended with its founders
 //!

@@ -56,7 +56,21 @@ pub(crate) struct Sightings {
     pub(crate) durable: BTreeMap<String, String>,
 }
 
+fn everybody(View { own, round }: View<'_>) -> impl Iterator<Item = (&String, &String, NodeId)> {
+    round.agents.values().chain([own]).map(|agent| (&agent.member.agent, &agent.member.addr, agent.node))
+}
+
 impl Sightings {
+    /// Agents with these names, addresses and node ids run.
+    fn of<'a>(agents: impl Iterator<Item = (&'a String, &'a String, NodeId)>) -> Self {
+        let mut sightings = Self::default();
+        for (name, address, node) in agents {
+            sightings.running.insert(name.clone(), node);
+            sightings.taken.insert(address.clone());
+        }
+        sightings
+    }
+
     fn is_replaced(&self, node: NodeId, voter: &Member) -> bool {
         self.running.get(&voter.agent).map_or(self.taken.contains(&voter.addr), |present| *present != node)
     }
@@ -103,9 +117,14 @@ impl Voters {
     }
 
     /// The same as [`are_replaced_by`](Self::are_replaced_by) for the agents in this round.
-    pub(super) fn are_replaced_in(&self, View { own, round }: View<'_>) -> bool {
-        let everybody = round.agents.values().chain([own]);
-        self.are_replaced_by(everybody.map(|agent| (&agent.member.agent, &agent.member.addr, agent.node)))
+    pub(super) fn are_replaced_in(&self, view: View<'_>) -> bool {
+        self.are_replaced_by(everybody(view))
+    }
+
+    /// Whether so many voters have become new members that no majority is left, whatever their storage.
+    pub(super) fn have_left_in(&self, view: View<'_>) -> bool {
+        let sightings = Sightings::of(everybody(view));
+        self.lack_majority(|node, voter| sightings.is_replaced(node, voter))
     }
 
     /// Whether too few voters are left by replacements alone, if agents with these names, addresses and node ids run.
@@ -113,11 +132,7 @@ impl Voters {
         &self,
         agents: impl Iterator<Item = (&'a String, &'a String, NodeId)>,
     ) -> bool {
-        let mut sightings = Sightings::default();
-        for (name, address, node) in agents {
-            sightings.running.insert(name.clone(), node);
-            sightings.taken.insert(address.clone());
-        }
+        let sightings = Sightings::of(agents);
 
         // A voter with a data directory may come back.
         self.lack_majority(|node, voter| voter.in_memory && sightings.is_replaced(node, voter))

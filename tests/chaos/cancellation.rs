@@ -53,7 +53,12 @@ async fn queued_job_with_lost_cancellation(sim: &Sim, outage: Duration) -> (Acqu
     let holder = sim.ready((leader + 1) % 3).await;
     let _held = holder.lease("job").ttl(5 * TIMEOUT).acquire().await.unwrap();
     let error = job_with_lost_cancellation(sim, leader, outage).await.unwrap_err();
-    (error, holder.inspect("job").await.unwrap().waiter_count)
+
+    // After a call that has ended in the outage, its cancellation is repeated, and would race with the look at the queue.
+    if outage > TIMEOUT {
+        sim.nemesis(NemesisOp::Isolate((leader + 1) % 3));
+    }
+    (error, sim.ready(leader).await.inspect("job").await.unwrap().waiter_count)
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Which cluster an agent belongs to: drawn situations, and rules for thousands of random ones.
 
+mod directories;
 mod known_clusters;
 mod twins;
 
@@ -7,6 +8,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use proptest::prelude::*;
 
+pub(super) use self::directories::{opened, voters_abc};
 use crate::{
     agent::forming::belonging::{
         Belonging, Rules,
@@ -141,33 +143,6 @@ impl Scene {
             machine.handle(Moment::ZERO, Self::drawn("").meeting(RunningNode::default()));
         }
         outcome(&mut machine, self.meeting(RunningNode::default()))
-    }
-}
-
-pub(super) fn voters_abc() -> Voters {
-    let members = map_of(
-        "abc"
-            .chars()
-            .map(|host| (NodeId::from_bits(host.into()), Member { in_memory: false, ..member(host) })),
-    );
-    Voters { sets: vec![members.keys().copied().collect()], members }
-}
-
-/// The start of a member whose data directory has the voters `a`, `b` and `c`.
-pub(super) fn opened(host: char, stored: Option<OwnCluster>) -> Event {
-    let node = |host: char| NodeId::from_bits(host.into());
-    let directory = Directory {
-        node: node(host),
-        has_cluster: true,
-        has_started: true,
-        has_log: true,
-        has_others: true,
-        voters: voters_abc(),
-        ..Directory::default()
-    };
-    Event::Opened {
-        directory: Some(directory),
-        stored: stored.map(|cluster| StoredCluster { cluster, members: Vec::new() }),
     }
 }
 

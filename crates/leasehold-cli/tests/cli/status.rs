@@ -214,28 +214,23 @@ fn stopped_server_that_keeps_its_vote_is_named_until_it_is_removed() {
 }
 
 #[test]
-fn agents_in_memory_that_could_bootstrap_alone_get_a_warning() {
+fn only_founder_in_memory_gets_a_warning_once_others_have_joined() {
     let addresses = free_addresses::<2>();
-    let replicas = Replicas::at(&addresses);
-    let dir = tempfile::tempdir().unwrap();
-    let start = |n: usize, flags: &[&str]| {
-        let args = ["agent", "--expect", "1", "--ttl-max", "2s", "--listen", &addresses[n]];
-        Process::spawn(replicas.command(&args).args(flags).env("LEASEHOLD_ZONE", "").current_dir(&dir))
+    let start = |n: usize| {
+        let args = ["agent", "--ttl-max", "2s", "--listen", &addresses[n], "--founder", &addresses[0]];
+        Process::spawn(&mut leasehold(&args))
     };
-    let warns = |text: &str| {
-        text.lines().any(|line| line.contains("a second cluster alone") && line.contains("--learner-only"))
+    let warns = |agent: &str| {
+        let status = Process::spawn(leasehold(&WAIT).args(["--connect", agent])).wait();
+        assert_eq!(status.code, 0, "{status:?}");
+        status.stdout.contains("its restart ends the cluster") && status.stdout.contains("--discover")
     };
 
-    let durable = start(0, &["--data-dir", "a"]);
-    let learner = start(1, &["--learner-only"]);
-    let status = replicas.output(&WAIT);
-    assert!(status.code == 0 && !warns(&status.stdout) && !status.stdout.contains("zone"), "{status:?}");
+    let _founder = start(0);
+    assert!(!warns(&addresses[0]));
 
-    stop([learner]);
-    let _in_memory = start(1, &[]);
-    wait_for("the warning in the log", || warns(&durable.stderr()).then_some(()));
-    let status = replicas.output(&WAIT);
-    assert!(status.code == 0 && warns(&status.stdout), "{status:?}");
+    let _joiner = start(1);
+    assert!(warns(&addresses[1]));
 }
 
 #[test]

@@ -341,7 +341,7 @@ mod tests {
         let state = log.get_log_state().await.unwrap();
         assert_eq!(state.last_log_id, state.last_purged_log_id);
         assert_eq!(state.last_log_id, Some(id(3, 3 + RECOVERY_INDEX_GAP)));
-        assert!(log.has_voted());
+        assert!(openraft::RaftLogReader::read_vote(&mut log).await.unwrap().is_some());
         let machine = StateMachineAdapter::restore(journal, Replica::new(), snapshot, Arc::default());
         let mut machine = machine.await.unwrap();
         assert_eq!(

@@ -321,11 +321,6 @@ impl Log {
     pub(super) fn term(&self) -> u64 {
         self.read().vote.map_or(0, |vote| vote.leader_id.term)
     }
-
-    /// Whether a vote was ever stored. Then this node has taken part in an election.
-    pub(crate) fn has_voted(&self) -> bool {
-        self.read().vote.is_some()
-    }
 }
 
 impl RaftLogReader<Types> for Log {

@@ -110,15 +110,6 @@ pub(crate) struct Consensus {
     proposals: Arc<ProposalQueue>,
 }
 
-/// The Raft state that a node found in its storage when it started.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct PersistedState {
-    /// The node has taken part in an election, and may have granted a leader lease.
-    pub(crate) has_voted: bool,
-    /// The log has entries, or had some before they were purged. So the cluster was formed.
-    pub(crate) has_log: bool,
-}
-
 /// Why a proposal or a confirmation failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ConsensusError {
@@ -145,6 +136,7 @@ fn not_leader(forward: &ForwardToLeader<Types>) -> ConsensusError {
 
 impl Consensus {
     /// Builds the node and recovers its state. The node neither votes nor becomes a candidate until [`run`](Self::run).
+    /// Also returns whether its log has entries, or had some before they were purged.
     pub(crate) async fn build(
         node: NodeId,
         timing: &Timing,
@@ -153,11 +145,11 @@ impl Consensus {
         (journal, mut recovered): (Arc<dyn Journal>, RecoveredState),
         replica: Arc<Replica>,
         tasks: Tasks,
-    ) -> io::Result<(Self, PersistedState)> {
+    ) -> io::Result<(Self, bool)> {
         let config = settings::openraft_config(timing, compaction).map_err(io::Error::other)?;
         let snapshot = recovered.snapshot.take();
         let log = Log::new(journal.clone(), recovered, compaction)?.with_background(tasks.clone());
-        let persisted = PersistedState { has_voted: log.has_voted(), has_log: log.has_entries() };
+        let has_log = log.has_entries();
         let has_started = Arc::new(AtomicBool::new(false));
         let state_machine =
             StateMachineAdapter::restore(journal, replica.clone(), snapshot, has_started.clone()).await?;
@@ -199,7 +191,7 @@ impl Consensus {
             proposals,
         };
         consensus.tasks.spawn(consensus.clone().run_timer());
-        Ok((consensus, persisted))
+        Ok((consensus, has_log))
     }
 
     /// Starts the node.

@@ -16,7 +16,6 @@ use crate::{
     raft::JournalSummary,
     runtime,
     storage::IdentityStore,
-    types::Moment,
 };
 
 /// The result of the check.
@@ -26,13 +25,10 @@ pub(super) struct CheckedStart {
     pub(super) driver: Arc<Driver>,
     /// The number of this start for the membership. 0 in memory.
     pub(super) number: u64,
-    /// When the check began. `None` in memory, where there is nothing to check.
-    pub(super) began: Option<Moment>,
 }
 
 pub(super) async fn run(startup: &Startup) -> Result<CheckedStart, StartFailure> {
-    let Startup { settings, identity_store, meetings, bootstrapper, .. } = startup;
-    let began = identity_store.as_ref().map(|_| settings.clock.now());
+    let Startup { identity_store, meetings, bootstrapper, .. } = startup;
     let driver = Arc::new(build_driver(startup)?);
     let server =
         AgentServer::new(startup.handle(), meetings.clone(), bootstrapper.clone(), driver.check.clone());
@@ -45,7 +41,7 @@ pub(super) async fn run(startup: &Startup) -> Result<CheckedStart, StartFailure>
         Some(store) => next_start_number(store.clone(), &driver.check).await?,
         None => 0,
     };
-    Ok(CheckedStart { server, driver, number, began })
+    Ok(CheckedStart { server, driver, number })
 }
 
 fn build_driver(startup: &Startup) -> Result<Driver, StartError> {

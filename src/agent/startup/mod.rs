@@ -189,9 +189,9 @@ impl Startup {
     async fn run_each_phase(&mut self) -> Result<Arc<Node>, StartFailure> {
         let checked = check_directory::run(self).await?;
         let raft = recover::run(self).await?;
-        let cluster = find_cluster::run(self, &checked.driver, raft.persisted.has_log).await?;
+        let cluster = find_cluster::run(self, &checked.driver, raft.has_log).await?;
         let (context, node) = build::run(self, &checked, &raft, &cluster);
-        run_raft::run(&context, &node, &checked, raft.persisted, &cluster).await?;
+        run_raft::run(&context, &node, &checked, raft.has_log, &cluster).await?;
         self.node = Some(node.clone());
         let _ = self.running.set(Arc::downgrade(&node));
         register::run(self, &node, &cluster).await?;

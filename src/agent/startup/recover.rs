@@ -6,13 +6,14 @@ use super::Startup;
 use crate::{
     agent::{events::apply_notifier::ApplyNotifier, lessor::deadlines::Deadlines},
     error::StartError,
-    raft::{Consensus, PersistedState, Replica},
+    raft::{Consensus, Replica},
 };
 
 /// The Raft node, its replica, and the listeners of that replica.
 pub(super) struct RecoveredRaft {
     pub(super) consensus: Consensus,
-    pub(super) persisted: PersistedState,
+    /// The log has entries, or had some before they were purged. So the cluster was formed.
+    pub(super) has_log: bool,
     pub(super) replica: Arc<Replica>,
     pub(super) notifier: Arc<ApplyNotifier>,
     pub(super) deadlines: Arc<Deadlines>,
@@ -38,7 +39,7 @@ pub(super) async fn run(startup: &mut Startup) -> Result<RecoveredRaft, StartErr
         replica.clone(),
         startup.tasks.clone(),
     );
-    let (consensus, persisted) = built.await.map_err(|error| settings.backends.unreadable_log(&error))?;
+    let (consensus, has_log) = built.await.map_err(|error| settings.backends.unreadable_log(&error))?;
     startup.consensus = Some(consensus.clone());
-    Ok(RecoveredRaft { consensus, persisted, replica, notifier, deadlines })
+    Ok(RecoveredRaft { consensus, has_log, replica, notifier, deadlines })
 }

@@ -1,31 +1,25 @@
 //! Phase 6: lets the node vote and answer, and starts its tasks. The coordinator of a new cluster writes the first log entry.
+//!
+//! A restarted voter answers at once. It has forgotten which leader it protected, but no rule relies on that protection: a
+//! leader asks a quorum for each confirmation, and the answers come from stored votes (`raft/confirmation.rs`, `raft/probe.rs`).
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use super::{check_directory::CheckedStart, find_cluster::FoundCluster};
 use crate::{
-    agent::{
-        context::NodeContext, fleet::wall_clocks, lessor::leadership::FirstGrant, node::Node,
-        settings::AgentSettings,
-    },
+    agent::{context::NodeContext, fleet::wall_clocks, lessor::leadership::FirstGrant, node::Node},
     error::StartError,
-    raft::PersistedState,
-    runtime,
-    types::Moment,
 };
 
 pub(super) async fn run(
     context: &NodeContext,
     node: &Arc<Node>,
     checked: &CheckedStart,
-    persisted: PersistedState,
+    has_log: bool,
     cluster: &FoundCluster,
 ) -> Result<(), StartError> {
     let consensus = &context.consensus;
-    if persisted.has_voted {
-        wait_for_old_leader_lease(&context.settings, checked.began).await;
-    }
-    if cluster.plan.is_some() && !persisted.has_log {
+    if cluster.plan.is_some() && !has_log {
         context.live.older_leases.note_formation();
     }
     consensus.run();
@@ -51,14 +45,4 @@ pub(super) async fn run(
         context.tasks.spawn(wall_clocks::compare_with_leader(context.clone()));
     }
     Ok(())
-}
-
-/// Before the restart, this node may have granted a leader lease. It has forgotten this, so it stays silent until such a lease
-/// has certainly ended. The time since `silent_since` counts.
-async fn wait_for_old_leader_lease(settings: &AgentSettings, silent_since: Option<Moment>) {
-    let lease = settings.timing.clock_drift_max.lengthen(settings.timing.election_timeout_max);
-    // The quarter is for NTP, which may make the timers of that leader 10 % slower, and these 10 % faster.
-    let silence = lease + lease / 4;
-    let passed = silent_since.map_or(Duration::ZERO, |since| settings.clock.now().since(since));
-    runtime::sleep(silence.saturating_sub(passed)).await;
 }

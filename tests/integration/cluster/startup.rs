@@ -1,6 +1,6 @@
 //! How agents bootstrap a cluster, restart and stop, and which configurations they refuse.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use leasehold::{Agent, ConfigFault, InProcessNetwork, StartError, Timing};
@@ -35,26 +35,21 @@ async fn leases_tokens_and_node_ids_survive_a_restart_of_all_agents() {
     cluster.stop_all().await;
 }
 
-/// Before its restart, a voter may have granted a leader lease. It has forgotten this lease, so it takes no part in
-/// elections until the lease has ended.
+/// No rule relies on a promise to the leader, so a restart waits for no election timeout.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn restarted_voter_waits_for_the_longest_election_timeout() {
+async fn restarted_voter_is_ready_before_an_election_timeout() {
     let mut cluster = Cluster::new_durable(3);
-    cluster.timing = Timing {
-        election_timeout_min: Duration::from_millis(1_400),
-        election_timeout_max: Duration::from_millis(1_500),
-        ttl: Duration::from_secs(5),
-        ..Timing::default()
-    };
     cluster.start_all().await;
     let follower = cluster.followers().await[0];
-    let restarted = cluster.agents.remove(follower);
-    restarted.shutdown().await;
-    let start = Instant::now();
-    let again = cluster.builder(follower).start().await.unwrap();
-    let wait = cluster.timing.clock_drift_max.lengthen(cluster.timing.election_timeout_max);
-    assert!(start.elapsed() >= wait, "the voter was ready after {:?}", start.elapsed());
-    again.shutdown().await;
+    cluster.agents.remove(follower).shutdown().await;
+
+    // Longer than a test waits for anything.
+    let (election_timeout_min, election_timeout_max) = (Duration::from_secs(600), Duration::from_secs(601));
+    let ttl = Duration::from_secs(3_600);
+    cluster.timing = Timing { election_timeout_min, election_timeout_max, ttl, ..cluster.timing };
+    let again = with_timeout("the restart", cluster.builder(follower).start()).await.unwrap();
+
+    cluster.agents.push(again);
     cluster.stop_all().await;
 }
 

@@ -21,6 +21,9 @@
 //! released the name, and the release of the next holder would have to wait for that batch. So the two share one, and a handoff
 //! takes one commit instead of two. If its future is not polled, it is in the next batch, before all later acquires.
 //!
+//! **A command among many waiting sets** counts as several, because it may search them. Renewals wait until the committed entries are
+//! applied, so a batch has only a few such commands.
+//!
 //! **Rejected:** two small batches at a time, which are slower; three large ones, which are no faster.
 
 use std::{
@@ -42,7 +45,7 @@ use crate::{
     config::Quotas,
     raft::Replica,
     runtime::{self, Either, Tasks, injected_bug::injected, lock},
-    state_machine::{BATCHES_VERSION, Command, Entry, Outcome},
+    state_machine::{BATCHES_VERSION, Command, Entry, LeaseTable, Outcome},
     types::{
         AgentName,
         limits::{BATCHED_REQUESTS_MAX, ENTRY_BYTES_MAX, PROPOSALS_IN_FLIGHT_MAX},
@@ -57,6 +60,8 @@ const SLOTS: usize = 2;
 /// A batch with this many commands is large.
 const LARGE_BATCH: usize = 64;
 const BATCH_MAX: usize = PROPOSALS_IN_FLIGHT_MAX / SLOTS;
+/// Searching this many waiting sets takes about as long as applying a plain command.
+const SETS_PER_COMMAND: usize = 32;
 const _: () = assert!(BATCHED_REQUESTS_MAX <= BATCH_MAX);
 
 type WriteResult = ClientWriteResult<Types>;
@@ -130,23 +135,34 @@ async fn receive_results(parts: Vec<PartReceiver>, results: &mut Vec<Result<Outc
 }
 
 /// Puts the items into as few groups as they fit into, in their order. Each group has at least one.
-fn pack<T>(items: Vec<T>, bytes_of: fn(&T) -> usize, bytes_max: usize) -> Vec<Vec<T>> {
+fn pack<T>(items: Vec<T>, item_size: impl Fn(&T) -> usize + Copy, size_max: usize) -> Vec<Vec<T>> {
     // The usual case, which moves no item.
-    if !items.is_empty() && items.iter().map(bytes_of).sum::<usize>() <= bytes_max {
+    if !items.is_empty() && items.iter().map(item_size).sum::<usize>() <= size_max {
         return vec![items];
     }
-    let (mut groups, mut bytes) = (Vec::<Vec<T>>::new(), 0);
+    let (mut groups, mut size) = (Vec::<Vec<T>>::new(), 0);
     for item in items {
-        bytes += bytes_of(&item);
-        match groups.last_mut().filter(|_| bytes <= bytes_max) {
+        size += item_size(&item);
+        match groups.last_mut().filter(|_| size <= size_max) {
             Some(group) => group.push(item),
             None => {
-                bytes = bytes_of(&item);
+                size = item_size(&item);
                 groups.push(vec![item]);
             }
         }
     }
     groups
+}
+
+/// Divides the commands of a request into groups that fit into a batch, each with the number of commands that it counts as.
+fn groups_by_weight(table: &LeaseTable, commands: Vec<Entry>) -> Vec<(Vec<Entry>, usize)> {
+    let weight_of =
+        |entry: &Entry| BATCH_MAX.min(1 + table.sets_to_search(&entry.command) / SETS_PER_COMMAND);
+    let with_weight = |group: Vec<Entry>| {
+        let weight = group.iter().map(weight_of).sum();
+        (group, weight)
+    };
+    pack(commands, weight_of, BATCH_MAX).into_iter().map(with_weight).collect()
 }
 
 /// The log entry with these parts, of which there is at least one. It has the slot until it is applied or rejected.
@@ -247,12 +263,26 @@ impl ProposalQueue {
 
     /// Returns the results of the commands, in their order. The last ones are missing if the node stops.
     async fn propose(&self, commands: Vec<Entry>) -> Vec<Result<Outcome, ConsensusError>> {
-        let count = commands.len();
-        if count == 0 {
-            return Vec::new();
+        let mut results = Vec::with_capacity(commands.len());
+        let groups = groups_by_weight(self.replica.read().table(), commands);
+        for (commands, weight) in groups {
+            let expected = results.len() + commands.len();
+            self.propose_in_one_batch(commands, weight, &mut results).await;
+            if results.len() < expected {
+                break;
+            }
         }
+        results
+    }
+
+    async fn propose_in_one_batch(
+        &self,
+        commands: Vec<Entry>,
+        weight: usize,
+        results: &mut Vec<Result<Outcome, ConsensusError>>,
+    ) {
         let has_acquire = commands.iter().any(is_acquire);
-        let start = BatchStart::of(count, commands.iter().all(|command| self.can_wait(command)));
+        let start = BatchStart::of(commands.len(), commands.iter().all(|command| self.can_wait(command)));
 
         let parts = pack(commands, Entry::bytes_max, self.entry_bytes_max());
         let (request, receivers): (Vec<_>, Vec<_>) = parts.into_iter().map(Part::new).unzip();
@@ -261,7 +291,7 @@ impl ProposalQueue {
             BatchStart::Queued | BatchStart::Delayed => Some(request),
         };
         let queued =
-            unproposed.map(|request| WaitingProposals::push(&self.queue, has_acquire, count, request));
+            unproposed.map(|request| WaitingProposals::push(&self.queue, has_acquire, weight, request));
 
         // The results may come during the delay. Only they or a stop end the wait.
         let start_batch_then_await_stop = async {
@@ -273,9 +303,7 @@ impl ProposalQueue {
             }
             self.tasks.stopping().await;
         };
-        let mut results = Vec::with_capacity(count);
-        runtime::select2(receive_results(receivers, &mut results), start_batch_then_await_stop).await;
-        results
+        runtime::select2(receive_results(receivers, results), start_batch_then_await_stop).await;
     }
 
     /// The task that proposes the commands in the queue.
@@ -491,6 +519,10 @@ impl Drop for PendingAcquireGuard<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{
+        state_machine::Acquire,
+        types::{LeaseId, NameSet, Token},
+    };
 
     #[test]
     fn queue_returns_acquires_last_and_keeps_the_order_of_arrival() {
@@ -512,6 +544,27 @@ mod tests {
             ["ab", "cd", "e"].map(|request| WaitingProposals::push(&queue, true, request.len(), request));
         assert_eq!(lock(&queue).take(3), (vec!["ab"], 2));
         assert_eq!(lock(&queue).take(3), (vec!["cd", "e"], 3));
+    }
+
+    #[test]
+    fn few_commands_share_a_batch_if_they_overlap_many_waiting_sets() {
+        let entry = |command| Entry { wall_unix_ms: 0, command };
+        let mut table = LeaseTable::new();
+        table.raise_version(BATCHES_VERSION);
+        table.apply(1, 1, &entry(Command::Bootstrap { tokens_above: Token::new(0) }), &mut Vec::new());
+        for number in 2..=4_001 {
+            let set = NameSet::all(["a".to_owned(), format!("b{number}")], [""; 0]).ok();
+            let acquire = Acquire { set, ..Acquire::sample("a", number.into(), "agent") };
+            table.apply(number, 1, &entry(Command::Acquire(acquire)), &mut Vec::new());
+        }
+
+        let sizes = |command: Command| -> Vec<usize> {
+            groups_by_weight(&table, vec![entry(command); 40]).iter().map(|(group, _)| group.len()).collect()
+        };
+        assert_eq!(sizes(Command::Cancel { lease_id: LeaseId::from_bits(9) }), [16, 16, 8]);
+        assert_eq!(sizes(Command::Release { lease_id: LeaseId::from_bits(2), exit_code: None }), [16, 16, 8]);
+        assert_eq!(sizes(Command::Acquire(Acquire::sample("b9", 0, "agent"))), [16, 16, 8]);
+        assert_eq!(sizes(Command::Acquire(Acquire::sample("other", 0, "agent"))), [40]);
     }
 
     #[test]

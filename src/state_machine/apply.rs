@@ -151,13 +151,13 @@ impl LeaseTable {
                 Outcome::LeftQueue
             }
             Some(LeaseLocation::SetHolder(token)) => {
-                let set = self.end_set_lease(ctx, token, reason);
-                self.grant_to_overlapping(ctx, set.iter().flat_map(NameSet::members));
+                let freed = self.end_set_lease(ctx, token, reason);
+                self.grant_to_overlapping(ctx, freed);
                 Outcome::Released
             }
             Some(LeaseLocation::SetWaiter(order)) => {
-                let set = self.remove_set_waiter(ctx, order, FinalState::Cancelled);
-                self.grant_to_overlapping(ctx, set.iter().flat_map(NameSet::members));
+                let freed = self.remove_set_waiter(ctx, order, FinalState::Cancelled);
+                self.grant_to_overlapping(ctx, freed);
                 Outcome::LeftQueue
             }
             None => match self.tombstones.get(&id) {

@@ -4,15 +4,18 @@
 //! safe), and proposes `Expire` for everything that was not renewed in time. `queue.rs` decides which waiter
 //! gets the name next.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use super::{
     EndReason, Event, FinalState, LeaseLocation, LeaseRecord, LeaseTable, LockDelay, Outcome, TransferTo,
-    apply::ApplyContext, memory_budget::entry_memory, outcome::CommandError, queue::Ticket,
+    apply::ApplyContext, memory_budget::entry_memory, outcome::CommandError, queue::Ticket, sets::Freed,
 };
 use crate::{
     runtime::injected_bug::injected,
-    types::{LeaseId, Name, NameSet, SetMember, Token, limits::EXPIRE_MAX},
+    types::{LeaseId, Name, Token, limits::EXPIRE_MAX},
 };
 
 impl LeaseTable {
@@ -34,7 +37,7 @@ impl LeaseTable {
         // entry expires. This map has each affected name, and the waiter that gets it first if one was
         // chosen.
         let mut affected: BTreeMap<Name, Option<Ticket>> = BTreeMap::new();
-        let mut sets: Vec<NameSet> = Vec::new();
+        let mut sets: BTreeSet<Freed> = BTreeSet::new();
         // Waiters before holders: an expired waiter must not pass for a holder that has come back.
         for (id, _) in targets.iter().filter(|(_, token)| token.is_none()) {
             match self.locations.get(id).cloned() {
@@ -71,7 +74,7 @@ impl LeaseTable {
             *entry = chosen.or(*entry);
             count += 1;
         }
-        self.grant_after_expiry(ctx, affected, &sets);
+        self.grant_after_expiry(ctx, affected, sets);
         Outcome::Expired { count }
     }
 
@@ -79,7 +82,7 @@ impl LeaseTable {
         &mut self,
         ctx: &mut ApplyContext<'_>,
         names: BTreeMap<Name, Option<Ticket>>,
-        sets: &[NameSet],
+        sets: BTreeSet<Freed>,
     ) {
         if sets.is_empty() && self.sets.waiters.is_empty() {
             for (name, chosen) in names {
@@ -91,8 +94,7 @@ impl LeaseTable {
         for (name, chosen) in &names {
             self.grant_to_chosen(ctx, name, *chosen);
         }
-        let names: Vec<_> = names.keys().map(SetMember::plain).collect();
-        self.grant_to_overlapping(ctx, names.iter().chain(sets.iter().flat_map(NameSet::members)));
+        self.grant_to_overlapping(ctx, names.keys().map(Freed::plain).chain(sets));
     }
 
     /// The name whose lock delay has this key and was started by this lease id.

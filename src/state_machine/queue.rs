@@ -17,11 +17,11 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     BoxedOptions, Event, FinalState, LeaseLocation, LeaseTable, NewHolder, Owner, TransferTo,
-    apply::ApplyContext, metadata::Metadata,
+    apply::ApplyContext, metadata::Metadata, sets::Freed,
 };
 use crate::{
     runtime::injected_bug::injected,
-    types::{LeaseId, Mode, Name, NameSet, SetMember, block_map::BlockMap},
+    types::{LeaseId, Mode, Name, NameSet, block_map::BlockMap},
 };
 
 /// An agent that waits for a name.
@@ -172,7 +172,7 @@ impl LeaseTable {
     /// without holders, lock delay and waiters.
     pub(super) fn grant_to_next_waiters(&mut self, ctx: &mut ApplyContext<'_>, name: &Name) {
         if !self.sets.waiters.is_empty() {
-            return self.grant_to_overlapping(ctx, [&SetMember::plain(name)]);
+            return self.grant_to_overlapping(ctx, [Freed::plain(name)]);
         }
         while let btree_map::Entry::Occupied(entry) = self.names.entry(name.clone()) {
             let state = entry.get();

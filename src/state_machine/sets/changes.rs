@@ -12,7 +12,7 @@
 
 use std::sync::Arc;
 
-use super::{Demand, SETS_VERSION, SetLease, SetWaiter, passing::LastSearch};
+use super::{Demand, Freed, SETS_VERSION, SetLease, SetWaiter, passing::LastSearch};
 use crate::{
     state_machine::{
         Acquire, CommandError, EndReason, FinalState, LeaseLocation, LeaseTable, Outcome, Revocation,
@@ -120,7 +120,7 @@ impl LeaseTable {
         self.programs.add_lease(&held.lease);
         self.by_ttl.insert(held.lease.ttl_ms, held.lease.lease_id);
         self.locations.insert(held.lease.lease_id, LeaseLocation::SetHolder(token));
-        self.sets.held.insert(&held.set, token.get());
+        self.sets.held.insert(&held.set, held.lease.mode, token.get());
         self.sets.leases.insert(token.get(), Arc::new(held));
     }
 
@@ -131,7 +131,7 @@ impl LeaseTable {
         self.programs.add_waiter(&waiter.waiter);
         self.by_ttl.insert(waiter.waiter.ttl_ms, waiter.waiter.lease_id);
         self.locations.insert(waiter.waiter.lease_id, LeaseLocation::SetWaiter(order));
-        self.sets.wanted.insert(&waiter.set, order);
+        self.sets.wanted.insert(&waiter.set, waiter.waiter.mode, order);
         self.sets.waiters.insert(order, Arc::new(waiter));
     }
 
@@ -140,8 +140,8 @@ impl LeaseTable {
         let waiter = Arc::unwrap_or_clone(self.sets.waiters.remove(&order)?);
         self.waiter_count = self.waiter_count.saturating_sub(1);
         self.programs.remove_waiter(&waiter.waiter);
-        self.sets.wanted.remove(&waiter.set, order);
-        self.sets.held_back_sets.remove(&order);
+        self.sets.wanted.remove(&waiter.set, waiter.waiter.mode, order);
+        self.sets.held_back.sets.remove(&order);
         Some(waiter)
     }
 
@@ -151,11 +151,11 @@ impl LeaseTable {
         ctx: &mut ApplyContext<'_>,
         order: u64,
         reason: FinalState,
-    ) -> Option<NameSet> {
-        let SetWaiter { set, waiter } = self.take_set_waiter(order)?;
+    ) -> Vec<Freed> {
+        let Some(SetWaiter { set, waiter }) = self.take_set_waiter(order) else { return Vec::new() };
         self.usage.remove_set(&set, &waiter.owner, waiter.extra_bytes());
         self.note_left_queue(ctx, set.first(), &waiter, reason, Some(set.clone()));
-        Some(set)
+        Freed::by_waiter(set.members(), waiter.mode)
     }
 
     /// Ends a lease. In the same step, the caller has to [give a turn](Self::grant_to_overlapping) to the waiters.
@@ -164,13 +164,13 @@ impl LeaseTable {
         ctx: &mut ApplyContext<'_>,
         token: Token,
         reason: EndReason,
-    ) -> Option<NameSet> {
-        let held = self.sets.leases.remove(&token.get())?;
+    ) -> Vec<Freed> {
+        let Some(held) = self.sets.leases.remove(&token.get()) else { return Vec::new() };
         let SetLease { set, lease, .. } = &*held;
-        self.sets.held.remove(set, token.get());
+        self.sets.held.remove(set, lease.mode, token.get());
         self.usage.remove_set(set, &lease.owner, lease.extra_bytes());
         self.note_ended(ctx, set.first(), lease, (reason, None), Some(set.clone()));
-        Some(set.clone())
+        Freed::by_lease(set.members(), lease.mode)
     }
 
     /// Revokes the set with this token. `None` if no such set covers the name.

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use super::{SetLease, SetWaiter, index::below, passing::Program};
+use super::{SetLease, SetWaiter, index::below, programs::Program};
 use crate::{
     runtime::injected_bug::injected,
     state_machine::{
@@ -58,6 +58,10 @@ impl Demand {
     fn of_waiter(names: Names, waiter: &Waiter) -> Self {
         let (lease_id, mode, order) = (waiter.lease_id, waiter.mode, waiter.queued_at_index);
         Self { lease_id, names, mode, program: waiter.program(), order }
+    }
+
+    pub(super) fn into_exclusive(self) -> Self {
+        Self { mode: Mode::Exclusive, ..self }
     }
 
     pub(super) fn members(&self) -> &[SetMember] {
@@ -189,7 +193,8 @@ impl LeaseTable {
     ) -> impl Iterator<Item = (&'a Name, &'a SetWaiter)> {
         let (from, before) = (orders.start, orders.end);
         injected!(SetOvertaken => let before = 0);
-        self.sets.wanted.overlapping(member).flat_map(move |lane| {
+        let lanes = self.sets.wanted.overlapping(member);
+        lanes.filter(move |lane| mode != Mode::Shared || lane.has_exclusive()).flat_map(move |lane| {
             let earlier = lane.keys_from(from).take_while(move |order| *order < before);
             let waiters = earlier.filter_map(|order| self.sets.waiters.get(&order));
             let name = lane.name.max(&member.name);

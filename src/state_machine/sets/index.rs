@@ -10,14 +10,21 @@ use std::{
 
 use crate::{
     runtime::injected_bug::injected,
-    types::{Name, NameSet, SetMember, roots_above},
+    types::{Mode, Name, NameSet, SetMember, roots_above},
 };
 
 /// For each name and each subtree, the keys of the sets that contain it, in ascending order.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct SetIndex {
-    names: BTreeMap<Name, VecDeque<u64>>,
-    subtrees: BTreeMap<Name, VecDeque<u64>>,
+    names: BTreeMap<Name, Keys>,
+    subtrees: BTreeMap<Name, Keys>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+struct Keys {
+    all: VecDeque<u64>,
+    /// How many of the sets are shared.
+    shared: usize,
 }
 
 /// The sets that contain one name, or one subtree.
@@ -25,21 +32,26 @@ pub(crate) struct SetIndex {
 pub(crate) struct Lane<'a> {
     pub(crate) name: &'a Name,
     pub(crate) is_subtree: bool,
-    keys: &'a VecDeque<u64>,
+    keys: &'a Keys,
 }
 
 impl<'a> Lane<'a> {
     pub(crate) fn len(self) -> usize {
-        self.keys.len()
+        self.keys.all.len()
+    }
+
+    /// Whether one of the sets is not shared.
+    pub(super) fn has_exclusive(self) -> bool {
+        self.keys.shared < self.len()
     }
 
     pub(crate) fn count_below(self, key: u64) -> usize {
-        self.keys.partition_point(|other| *other < key)
+        self.keys.all.partition_point(|other| *other < key)
     }
 
     /// The keys from this one on.
     pub(crate) fn keys_from(self, key: u64) -> impl Iterator<Item = u64> + 'a {
-        self.keys.range(self.count_below(key)..).copied()
+        self.keys.all.range(self.count_below(key)..).copied()
     }
 
     pub(crate) fn member(self) -> SetMember {
@@ -69,18 +81,21 @@ pub(super) fn below<'a, V>(
 
 impl SetIndex {
     /// Adds a set whose key is larger than all others.
-    pub(super) fn insert(&mut self, set: &NameSet, key: u64) {
+    pub(super) fn insert(&mut self, set: &NameSet, mode: Mode, key: u64) {
         for member in set.members() {
-            self.map_mut(member).entry(member.name.clone()).or_default().push_back(key);
+            let keys = self.map_mut(member).entry(member.name.clone()).or_default();
+            keys.all.push_back(key);
+            keys.shared += usize::from(mode == Mode::Shared);
         }
     }
 
-    pub(super) fn remove(&mut self, set: &NameSet, key: u64) {
+    pub(super) fn remove(&mut self, set: &NameSet, mode: Mode, key: u64) {
         for member in set.members() {
             let map = self.map_mut(member);
-            let Some(keys) = map.get_mut(&member.name) else { continue };
+            let Some(Keys { all: keys, shared }) = map.get_mut(&member.name) else { continue };
             if let Ok(at) = keys.binary_search(&key) {
                 keys.remove(at);
+                *shared -= usize::from(mode == Mode::Shared);
             }
             if keys.is_empty() {
                 map.remove(&member.name);
@@ -90,7 +105,7 @@ impl SetIndex {
         }
     }
 
-    fn map_mut(&mut self, member: &SetMember) -> &mut BTreeMap<Name, VecDeque<u64>> {
+    fn map_mut(&mut self, member: &SetMember) -> &mut BTreeMap<Name, Keys> {
         if member.is_subtree { &mut self.subtrees } else { &mut self.names }
     }
 

@@ -33,7 +33,7 @@ impl LeaseTable {
                 },
             )?;
             check_entry(id, (lease.ttl_ms, &lease.metadata, lease.mode, &lease.options), Some(set))?;
-            held.insert(set, *token);
+            held.insert(set, lease.mode, *token);
             memory += set_memory(set, &lease.owner.agent, lease.extra_bytes());
         }
         for (order, entry) in &self.sets.waiters {
@@ -44,7 +44,7 @@ impl LeaseTable {
             })?;
             require(*order <= self.applied, 7, || format!("{id} queued at {order}, after the last entry"))?;
             check_entry(id, (waiter.ttl_ms, &waiter.metadata, waiter.mode, &waiter.options), Some(set))?;
-            wanted.insert(set, *order);
+            wanted.insert(set, waiter.mode, *order);
             memory += set_memory(set, &waiter.owner.agent, waiter.extra_bytes());
         }
         require(held == self.sets.held, 1, || "the index of the held sets is wrong".to_owned())?;
@@ -80,8 +80,8 @@ impl LeaseTable {
                 |members| is_blocked(members) || self.waiters_ahead(members, &demand).next().is_some();
             require(demand.choices().all(has_obstacle), 2, || format!("{demand:?} could be granted"))?;
             let is_listed = match demand.plain_name() {
-                Some(name) => self.sets.held_back.contains(name),
-                None => self.sets.held_back_sets.contains(&demand.order),
+                Some(name) => self.sets.held_back.names.contains(name),
+                None => self.sets.held_back.may_have_set(demand.order),
             };
             require(is_listed || demand.choices().all(is_blocked), 2, || {
                 format!("{demand:?} is not known to be held back")
@@ -94,7 +94,7 @@ impl LeaseTable {
         let mut programs = Programs::default();
         self.all_leases().for_each(|lease| programs.add_lease(lease));
         self.all_waiters().for_each(|waiter| programs.add_waiter(waiter));
-        require(programs == self.programs, 2, || {
+        require(programs.has_same_entries(&self.programs), 2, || {
             "the leases and waiters of the programs are wrong".to_owned()
         })
     }

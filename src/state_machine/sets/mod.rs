@@ -9,6 +9,7 @@
 //! | Which leases and waiters are in the way of a request? | `conflicts.rs` |
 //! | When does a request pass a waiter, and why is there no deadlock? | `passing.rs` |
 //! | Who is granted after something has ended? | `turns.rs` |
+//! | Which waiters need no turn? | `barriers.rs`, `held_back.rs` |
 //! | How does a set enter and leave the table? | `changes.rs` |
 //! | What must always hold? | `invariants.rs` |
 //!
@@ -20,27 +21,28 @@
 //!   deadlocks with programs that use another order.
 //! - *Patterns.* No ordered map finds their overlap.
 
+mod barriers;
 mod changes;
 mod conflicts;
+mod held_back;
 mod index;
 mod invariants;
 mod passing;
+mod programs;
 mod turns;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
 pub(super) use self::{
     conflicts::Demand,
     index::{Lane, SetIndex, with_prefix},
-    passing::Programs,
+    programs::Programs,
+    turns::Freed,
 };
 use super::{LeaseRecord, Waiter};
-use crate::types::{Name, NameSet};
+use crate::types::NameSet;
 
 /// The format version from which on a cluster has sets.
 pub(crate) const SETS_VERSION: u8 = 4;
@@ -56,11 +58,10 @@ pub(super) struct Sets {
     pub(super) held: SetIndex,
     /// The keys of `waiters`, by name.
     pub(super) wanted: SetIndex,
-    /// At least the names whose first plain waiter has only waiting sets in its way. It only saves searches, so it is not
-    /// in snapshots.
-    held_back: BTreeSet<Name>,
-    /// The same for the keys of `waiters`.
-    held_back_sets: BTreeSet<u64>,
+    held_back: held_back::HeldBack,
+    /// How often a waiting set has had a turn.
+    #[cfg(test)]
+    pub(super) turns: usize,
 }
 
 /// A lease on a set.

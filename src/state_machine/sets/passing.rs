@@ -43,84 +43,23 @@
 //! - *Passing after a timeout.* That needs a clock, and makes each such case a pause.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque, btree_map::Entry},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     ops::ControlFlow::{self, Break, Continue},
 };
 
-use super::conflicts::{Blocker, Demand};
+use super::{
+    conflicts::{Blocker, Demand},
+    programs::Program,
+};
 use crate::{
     runtime::injected_bug::injected,
-    state_machine::{LeaseRecord, LeaseTable, Owner, Waiter},
-    types::{AgentName, LeaseId, Mode, Name, NodeId, SetMember},
+    state_machine::LeaseTable,
+    types::{LeaseId, Mode, Name, SetMember},
 };
 
 /// A search for a set gives up after this many leases and waiters, and the set keeps its place. One for a plain request goes
 /// to the end, because a deadlock depends on it.
 const SET_SEARCH_STEPS_MAX: usize = 4_096;
-
-/// The leases and waiters that may depend on each other: those of one agent or client, unless they name a program.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Program {
-    Process(NodeId),
-    Named(AgentName),
-}
-
-impl Program {
-    pub(super) fn new(owner: &Owner, name: Option<&AgentName>) -> Self {
-        name.cloned().map_or(Self::Process(owner.node), Self::Named)
-    }
-}
-
-impl Waiter {
-    pub(crate) fn program(&self) -> Program {
-        Program::new(&self.owner, self.options.program.as_ref())
-    }
-}
-
-impl LeaseRecord {
-    pub(crate) fn program(&self) -> Program {
-        Program::new(&self.owner, self.options.program.as_ref())
-    }
-}
-
-/// The leases and waiters of each program.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Programs {
-    lease_counts: BTreeMap<Program, usize>,
-    waiters: BTreeSet<(Program, LeaseId)>,
-}
-
-impl Programs {
-    pub(crate) fn add_lease(&mut self, lease: &LeaseRecord) {
-        *self.lease_counts.entry(lease.program()).or_default() += 1;
-    }
-
-    pub(crate) fn remove_lease(&mut self, lease: &LeaseRecord) {
-        if let Entry::Occupied(mut count) = self.lease_counts.entry(lease.program()) {
-            *count.get_mut() -= 1;
-            if *count.get() == 0 {
-                count.remove();
-            }
-        }
-    }
-
-    pub(crate) fn add_waiter(&mut self, waiter: &Waiter) {
-        self.waiters.insert((waiter.program(), waiter.lease_id));
-    }
-
-    pub(crate) fn remove_waiter(&mut self, waiter: &Waiter) {
-        self.waiters.remove(&(waiter.program(), waiter.lease_id));
-    }
-
-    fn has_leases(&self, program: &Program) -> bool {
-        self.lease_counts.contains_key(program)
-    }
-
-    fn waiters_of(&self, program: &Program) -> impl Iterator<Item = LeaseId> + use<'_> {
-        let key = |bits| (program.clone(), LeaseId::from_bits(bits));
-        self.waiters.range(key(0)..=key(u128::MAX)).map(|(_, id)| *id)
-    }
-}
 
 /// The programs and waiters that a waiter waits for.
 #[derive(Debug, Default)]
@@ -194,7 +133,7 @@ impl LeaseTable {
             if goal.waiters.contains(&from) {
                 continue;
             }
-            if last.rules_out(from, is_for_set, &goal) {
+            if self.programs.is_barrier(from) || last.rules_out(from, is_for_set, &goal) {
                 return false;
             }
 
@@ -228,13 +167,13 @@ impl LeaseTable {
 
     /// The plain waiters for which a new waiter may have closed a circle: their place in the log, and their name.
     pub(super) fn held_back_for(&self, new: &Demand) -> Vec<(u64, Name)> {
-        if self.sets.held_back.is_empty() || !self.programs.has_leases(&new.program) {
+        if self.sets.held_back.names.is_empty() || !self.programs.has_leases(&new.program) {
             return Vec::new();
         }
         let awaited = self.awaited_by(new, false);
         let held_back = |id: &LeaseId| {
             let demand = self.demand_of(id)?;
-            let name = demand.plain_name().filter(|name| self.sets.held_back.contains(*name))?;
+            let name = demand.plain_name().filter(|name| self.sets.held_back.names.contains(*name))?;
             Some((demand.order, name.clone()))
         };
         awaited.waiters.iter().filter_map(held_back).collect()
@@ -242,7 +181,7 @@ impl LeaseTable {
 
     /// The same for waiting sets.
     pub(super) fn sets_held_back_for(&self, new: &Demand) -> Vec<u64> {
-        if self.sets.held_back_sets.is_empty() || !self.programs.has_leases(&new.program) {
+        if !self.sets.held_back.may_have_sets() || !self.programs.has_leases(&new.program) {
             return Vec::new();
         }
         let awaited = self.awaited_by(new, true);
@@ -256,7 +195,7 @@ impl LeaseTable {
             .iter()
             .filter_map(|id| self.demand_of(id))
             .filter(|one| one.plain_name().is_none());
-        sets.map(|set| set.order).filter(|order| self.sets.held_back_sets.contains(order)).collect()
+        sets.map(|set| set.order).filter(|order| self.sets.held_back.may_have_set(*order)).collect()
     }
 }
 
@@ -385,6 +324,7 @@ impl<'a> Search<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::NodeId;
 
     #[test]
     fn failed_search_rules_out_only_the_same_way_to_a_goal_that_it_has_not_seen() {

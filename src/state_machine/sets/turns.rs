@@ -1,42 +1,114 @@
 //! Grants to waiters after something has ended, if sets are involved.
 //!
 //! Only the waiters that overlap what has ended get a turn, in the order of the log. So a release costs what its own conflicts
-//! cost, however large the table is.
+//! cost, however large the table is. Long lines are cut short in three ways, none of which changes a result:
+//!
+//! - A line ends when a lease on its member excludes everybody.
+//! - It ends at a waiter that nobody can pass (`barriers.rs`).
+//! - A waiter that leaves frees no name, so only the sets that no lease excludes get a turn (`held_back.rs`).
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use super::{Demand, passing::LastSearch};
+use super::{Demand, Lane, passing::LastSearch};
 use crate::{
-    state_machine::{FinalState, LeaseTable, apply::ApplyContext},
+    state_machine::{Command, FinalState, LeaseLocation, LeaseTable, apply::ApplyContext},
     types::{LeaseId, Mode, Name, SetMember},
 };
+
+/// From this format version on, only a waiter that something was in the way of gets a turn at its end: a shared set gives none to
+/// shared sets, and a waiter for any one name gets one only if it can have the freed name.
+const FEWER_TURNS_VERSION: u8 = 6;
+
+/// A name or subtree of a lease, a lock delay or a waiter that has ended.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::state_machine) struct Freed {
+    member: SetMember,
+    by_shared_set: bool,
+    /// False if it is certain that only a waiter has ended.
+    was_held: bool,
+}
+
+impl Freed {
+    pub(in crate::state_machine) fn plain(name: &Name) -> Self {
+        Self { member: SetMember::plain(name), by_shared_set: false, was_held: true }
+    }
+
+    pub(super) fn by_lease(members: &[SetMember], mode: Mode) -> Vec<Self> {
+        let by_shared_set = mode == Mode::Shared;
+        members.iter().map(|member| Self { member: member.clone(), by_shared_set, was_held: true }).collect()
+    }
+
+    pub(super) fn by_waiter(members: &[SetMember], mode: Mode) -> Vec<Self> {
+        Self::by_lease(members, mode).into_iter().map(|freed| Self { was_held: false, ..freed }).collect()
+    }
+}
 
 /// A line of waiters.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Line {
     /// The plain queue of a name.
     Queue(Name),
-    /// The sets that contain this member.
-    Sets(SetMember),
+    /// Some of the sets that contain this member.
+    Sets(SetMember, Chosen),
     /// One set alone.
     Set,
 }
 
-/// The next waiter of each line that has a turn, by its place in the log.
-type Turns = BTreeSet<(u64, Line)>;
+/// Which sets of a line get a turn.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Chosen {
+    last: u64,
+    only_exclusive: bool,
+    only_held_back: bool,
+}
+
+#[derive(Debug, Default)]
+struct Turns {
+    /// The next waiter of each line, by its place in the log.
+    next: BTreeSet<(u64, Line)>,
+    /// Those whose lines end at a barrier.
+    cut_short: BTreeSet<Freed>,
+}
 
 impl LeaseTable {
     /// Gives a turn to the waiters that overlap these names and subtrees.
-    pub(in crate::state_machine) fn grant_to_overlapping<'a>(
+    pub(in crate::state_machine) fn grant_to_overlapping(
         &mut self,
         ctx: &mut ApplyContext<'_>,
-        freed: impl IntoIterator<Item = &'a SetMember>,
+        freed: impl IntoIterator<Item = Freed>,
     ) {
-        let mut turns = Turns::new();
-        for member in freed {
-            self.add_turns(&mut turns, member, 0);
+        let mut turns = Turns::default();
+        for freed in freed {
+            self.add_turns(&mut turns, freed, 0);
         }
         self.take_turns(ctx, turns);
+    }
+
+    /// How many sets a command may have to look at: all that wait, if it overlaps one of them.
+    pub(crate) fn sets_to_search(&self, command: &Command) -> usize {
+        if self.sets.waiters.is_empty() {
+            return 0;
+        }
+        let is_wanted = |member: &SetMember| self.sets.wanted.overlapping(member).next().is_some();
+        let overlaps = match command {
+            Command::Acquire(acquire) => Demand::of_acquire(acquire, 0).members().iter().any(is_wanted),
+            Command::Release { lease_id, .. } | Command::Cancel { lease_id } => {
+                match self.locations.get(lease_id) {
+                    Some(LeaseLocation::Holder(name, _) | LeaseLocation::Waiter(name, _)) => {
+                        is_wanted(&SetMember::plain(name))
+                    }
+                    Some(LeaseLocation::SetHolder(token)) => self
+                        .sets
+                        .leases
+                        .get(&token.get())
+                        .is_some_and(|held| held.set.members().iter().any(is_wanted)),
+                    Some(LeaseLocation::SetWaiter(_)) => true,
+                    None => false,
+                }
+            }
+            _ => false,
+        };
+        if overlaps { self.sets.waiters.len() } else { 0 }
     }
 
     /// Gives a turn to the waiters for which this new one may have closed a circle.
@@ -51,92 +123,115 @@ impl LeaseTable {
         };
         let plain = self.held_back_for(&demand).into_iter().map(|(order, name)| (order, Line::Queue(name)));
         let sets = self.sets_held_back_for(&demand).into_iter().map(|order| (order, Line::Set));
-        self.take_turns(ctx, plain.chain(sets).collect());
-    }
-
-    /// Notes which waiters of a restored table are held back.
-    pub(in crate::state_machine) fn find_held_back(&mut self) {
-        for name in self.queued_names.clone().keys() {
-            self.note_if_held_back(name);
-        }
-        for waiter in self.sets.waiters.clone().values() {
-            self.note_if_set_held_back(&Demand::of_set(waiter));
-        }
-    }
-
-    /// Returns whether a waiting set could be granted if there were no other waiters.
-    fn note_if_set_held_back(&mut self, demand: &Demand) -> bool {
-        let is_free = demand.choices().any(|members| !self.is_blocked(members, demand.mode));
-        if is_free {
-            self.sets.held_back_sets.insert(demand.order);
-        } else {
-            self.sets.held_back_sets.remove(&demand.order);
-        }
-        is_free
-    }
-
-    /// Returns whether no lease and no lock delay is in the way of the first plain waiter of a name.
-    fn note_if_held_back(&mut self, name: &Name) -> bool {
-        let first = self.names.get(name).and_then(|state| state.queue.first());
-        let is_free = first.is_some_and(|first| !self.is_blocked(&[SetMember::plain(name)], first.mode));
-        if is_free {
-            self.sets.held_back.insert(name.clone());
-        } else {
-            self.sets.held_back.remove(name);
-        }
-        is_free
+        self.take_turns(ctx, Turns { next: plain.chain(sets).collect(), ..Turns::default() });
     }
 
     /// Adds the waiters that overlap this member, from this place in the log on.
-    fn add_turns(&mut self, turns: &mut Turns, member: &SetMember, from: u64) {
+    fn add_turns(&mut self, turns: &mut Turns, freed: Freed, from: u64) {
+        let member = &freed.member;
         self.note_if_held_back(&member.name);
         self.remove_if_unused(&member.name);
         for (name, queue) in self.queues_in(member) {
-            let first = queue.first().map(|first| first.queued_at_index);
-            turns
-                .extend(first.filter(|order| *order >= from).map(|order| (order, Line::Queue(name.clone()))));
+            let first = queue.first().map(|first| first.queued_at_index).filter(|order| *order >= from);
+            turns.next.extend(first.map(|order| (order, Line::Queue(name.clone()))));
         }
+
+        // Under the older rule, a waiter for any one name can get another name from behind a barrier.
+        let has_fewer_turns = self.version() >= FEWER_TURNS_VERSION;
+        let barrier = if has_fewer_turns { self.barrier_of(member) } else { None };
+        let chosen = Chosen {
+            last: barrier.unwrap_or(u64::MAX),
+            only_exclusive: has_fewer_turns && freed.by_shared_set,
+            only_held_back: !freed.was_held && barrier.is_none() && self.knows_held_back_sets(member),
+        };
         for lane in self.sets.wanted.overlapping(member) {
-            turns.extend(lane.keys_from(from).next().map(|order| (order, Line::Sets(lane.member()))));
+            let first = self.next_in_line(lane, chosen, from);
+            turns.next.extend(first.map(|order| (order, Line::Sets(lane.member(), chosen))));
         }
+
+        if barrier.is_some() {
+            // The sets behind it get no turn, in which they would notice that the lease has gone.
+            if freed.was_held {
+                self.forget_held_back_sets();
+            }
+            turns.cut_short.insert(freed);
+        }
+    }
+
+    fn next_in_line(&self, lane: Lane<'_>, chosen: Chosen, from: u64) -> Option<u64> {
+        if chosen.only_exclusive && !lane.has_exclusive() {
+            return None;
+        }
+        lane.keys_from(from)
+            .take_while(|order| *order <= chosen.last)
+            .filter(|order| !chosen.only_held_back || self.sets.held_back.sets.contains(order))
+            .find(|order| !chosen.only_exclusive || !self.is_shared_waiter(*order))
     }
 
     fn take_turns(&mut self, ctx: &mut ApplyContext<'_>, mut turns: Turns) {
         let (mut last_search, mut last_set) = (LastSearch::default(), None);
-        while let Some((order, line)) = turns.pop_first() {
+        while let Some((order, line)) = turns.next.pop_first() {
             let next = order.saturating_add(1);
-            let freed = match line {
-                Line::Queue(name) => self.turn_of_plain(ctx, &name, order, &mut last_search),
+            let has_turn = match &line {
+                Line::Queue(_) | Line::Set => true,
                 // The rest of the line has no chance either.
-                Line::Sets(member) if self.is_closed(&member, order) => None,
-                line @ (Line::Sets(_) | Line::Set) => {
-                    if let Line::Sets(member) = &line {
-                        let lane = self.sets.wanted.lane(member.name.as_str(), member.is_subtree);
-                        let behind = lane
-                            .and_then(|lane| lane.keys_from(next).next())
-                            .filter(|behind| *behind > order);
-                        turns.extend(behind.map(|behind| (behind, line)));
-                    }
-                    let is_first_turn = last_set.replace(order) != Some(order);
-                    is_first_turn.then(|| self.turn_of_set(ctx, order, &mut last_search)).flatten()
+                Line::Sets(member, _) if self.is_closed(member, order) => false,
+                Line::Sets(member, chosen) => {
+                    let lane = self.sets.wanted.lane(member.name.as_str(), member.is_subtree);
+                    let behind = lane.and_then(|lane| self.next_in_line(lane, *chosen, next));
+                    let behind = behind.filter(|behind| *behind > order);
+                    turns.next.extend(behind.map(|behind| (behind, Line::Sets(member.clone(), *chosen))));
+                    self.has_turn_at(member, order, &mut last_search)
                 }
             };
-            let Some(freed) = freed else { continue };
+
+            let freed = match line {
+                Line::Queue(name) => self.turn_of_plain(ctx, &name, order, &mut last_search),
+                // A set may be in several lines.
+                _ if !has_turn || last_set.replace(order) == Some(order) => None,
+                _ => self.turn_of_set(ctx, order, &mut last_search),
+            };
+            let Some(members) = freed else { continue };
+
+            // The grant may have closed a circle through a barrier.
+            let mut freed = Freed::by_waiter(&members, Mode::Exclusive);
+            if self.programs.knows_no_barriers() {
+                freed.extend(std::mem::take(&mut turns.cut_short));
+            }
             last_search = LastSearch::default();
-            for member in &freed {
-                self.add_turns(&mut turns, member, next);
+            for freed in freed {
+                self.add_turns(&mut turns, freed, next);
             }
         }
         if self.sets.waiters.is_empty() {
-            self.sets.held_back.clear();
+            self.sets.held_back = Default::default();
         }
+    }
+
+    /// False for a waiter for any one name that can't have this one.
+    fn has_turn_at(&mut self, member: &SetMember, order: u64, last_search: &mut LastSearch) -> bool {
+        let any = self.sets.waiters.get(&order).filter(|waiter| waiter.set.is_any());
+        let Some(demand) =
+            any.filter(|_| self.version() >= FEWER_TURNS_VERSION).map(|any| Demand::of_set(any))
+        else {
+            return true;
+        };
+        let member = std::slice::from_ref(member);
+        if self.is_blocked(member, demand.mode) {
+            return false;
+        }
+        self.sets.held_back.sets.insert(order);
+        self.passes(member, &demand, last_search)
+    }
+
+    pub(super) fn is_shared_waiter(&self, order: u64) -> bool {
+        self.sets.waiters.get(&order).is_some_and(|set| set.waiter.mode == Mode::Shared)
     }
 
     /// Whether it is certain that no lease of any mode can be granted on this member. `order` is the set whose turn it is.
     fn is_closed(&self, member: &SetMember, order: u64) -> bool {
         // For an exclusive waiter, searching all shared leases below a subtree would cost more than its turn.
-        let is_shared = self.sets.waiters.get(&order).is_some_and(|set| set.waiter.mode == Mode::Shared);
-        if member.is_subtree && is_shared {
+        if member.is_subtree && self.is_shared_waiter(order) {
             return self.is_blocked(std::slice::from_ref(member), Mode::Shared);
         }
         let first = self.names.get(&member.name).and_then(|state| state.holders.first());
@@ -169,6 +264,10 @@ impl LeaseTable {
         order: u64,
         last_search: &mut LastSearch,
     ) -> Option<Vec<SetMember>> {
+        #[cfg(test)]
+        {
+            self.sets.turns += 1;
+        }
         let demand = Demand::of_set(self.sets.waiters.get(&order)?);
         if !self.note_if_set_held_back(&demand) {
             return None;

@@ -39,7 +39,7 @@ impl World {
     fn new(programs: usize) -> Self {
         let table = LeaseTable::with_limits(TableLimits { ended_ids: 0, ..TableLimits::default() });
         let mut world = Self { table, leases: vec![vec![]; programs], next: vec![0; programs] };
-        world.table.raise_version(SETS_VERSION);
+        world.table.raise_version(crate::codec::FORMAT_VERSION);
         world.apply(Command::Bootstrap { tokens_above: Token::new(0) });
         world
     }

@@ -82,7 +82,9 @@ fn contention() -> impl Strategy<Value = Vec<Operation>> {
         3 => any::<usize>().prop_map(|n| Operation::Release(IdChoice::Live(n))),
         2 => operation().prop_filter("keeps the budget", |it| !matches!(it, Operation::SetMemoryBudget { .. })),
     ];
-    prop::collection::vec(operation, 1..70).prop_map(|rest| [vec![Operation::Skip], rest].concat())
+    // Each skip raises the format version, and the rules of the turns depend on it.
+    (prop_oneof![1 => Just(1), 2 => Just(3)], prop::collection::vec(operation, 1..70))
+        .prop_map(|(skips, rest)| [vec![Operation::Skip; skips], rest].concat())
 }
 
 /// Two agents compete for one job, whose leases often expire, in the newest format.

@@ -306,7 +306,7 @@ impl ReferenceModel {
     ) -> Option<NewHolder> {
         if self.has_waiting_sets() {
             let new_holder = self.grant_to_chosen(index, wall, chosen, out);
-            self.take_turns((index, wall), vec![SetMember::plain(name)], vec![], out);
+            self.take_turns((index, wall), vec![(SetMember::plain(name), Mode::Exclusive)], vec![], out);
             return new_holder;
         }
         let mut new_holder = None;
@@ -462,7 +462,7 @@ impl ReferenceModel {
                     Some(_) => drop(self.end_lease((index, wall), id, reason, None, out)),
                     None => self.remove_waiter(index, id, FinalState::Cancelled, out),
                 }
-                self.take_turns((index, wall), lease.members(), vec![], out);
+                self.take_turns((index, wall), lease.freed(), vec![], out);
                 if lease.token.is_some() { Outcome::Released } else { Outcome::LeftQueue }
             }
             Some(lease) if lease.token.is_some() => {
@@ -503,7 +503,7 @@ impl ReferenceModel {
                         Some(_) => drop(self.end_lease((index, wall), *id, EndReason::Expired, None, out)),
                         None => self.remove_waiter(index, *id, FinalState::Expired, out),
                     }
-                    of_sets.extend(lease.members());
+                    of_sets.extend(lease.freed());
                 }
                 (Some(lease), _) if lease.token.is_none() => {
                     self.remove_waiter(index, *id, FinalState::Expired, out);
@@ -528,7 +528,7 @@ impl ReferenceModel {
             let chosen = affected.iter().rev().filter(|(of, _)| *of == name).find_map(|(_, chosen)| *chosen);
             if has_sets {
                 self.grant_to_chosen(index, wall, chosen, out);
-                of_sets.push(SetMember::plain(&name));
+                of_sets.push((SetMember::plain(&name), Mode::Exclusive));
             } else {
                 self.grant_to_chosen_then_next((index, wall), &name, chosen, out);
             }

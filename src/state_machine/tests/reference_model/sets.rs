@@ -30,6 +30,10 @@ impl ModelLease {
         self.set.as_ref().map_or_else(|| vec![SetMember::plain(&self.name)], |set| set.members().to_vec())
     }
 
+    pub(super) fn freed(&self) -> Vec<(SetMember, Mode)> {
+        self.members().into_iter().map(|member| (member, self.mode)).collect()
+    }
+
     fn program(&self) -> Result<NodeId, AgentName> {
         self.program.clone().map_or(Ok(self.owner.node), Err)
     }
@@ -157,16 +161,19 @@ impl ReferenceModel {
         waiters.into_iter().map(|(waiter, _)| waiter).chain(leases).collect()
     }
 
-    /// The name that a request can be granted now; of a set, the first.
-    pub(super) fn grantable(&self, waiter: &ModelLease) -> Option<Name> {
+    /// Whether a request can be granted this member now.
+    fn can_have(&self, waiter: &ModelLease, member: &SetMember) -> bool {
         let waits_for_it = |other: &ModelLease| {
             let awaited = self.awaited(other, if waiter.set.is_some() { other.order } else { u64::MAX });
             awaited.iter().any(|l| l.id == waiter.id || l.token.is_some() && l.program() == waiter.program())
         };
-        let is_free = |member: &SetMember| {
-            self.blockers(member, waiter.mode).is_empty()
-                && self.ahead(waiter, member, waiter.mode).iter().all(|(_, other)| waits_for_it(other))
-        };
+        self.blockers(member, waiter.mode).is_empty()
+            && self.ahead(waiter, member, waiter.mode).iter().all(|(_, other)| waits_for_it(other))
+    }
+
+    /// The name that a request can be granted now; of a set, the first.
+    pub(super) fn grantable(&self, waiter: &ModelLease) -> Option<Name> {
+        let is_free = |member: &SetMember| self.can_have(waiter, member);
         if waiter.is_any {
             waiter.members().into_iter().find(is_free).map(|member| member.name)
         } else {
@@ -220,11 +227,12 @@ impl ReferenceModel {
         }
     }
 
-    /// Gives a turn to these waiters, and to all that overlap what is free, in the order of the log.
+    /// Gives a turn to these waiters, and to all that overlap what is free, in the order of the log. Each free member has the
+    /// mode of its set.
     pub(super) fn take_turns(
         &mut self,
         (index, wall): (u64, u64),
-        mut freed: Vec<SetMember>,
+        mut freed: Vec<(SetMember, Mode)>,
         ids: Vec<LeaseId>,
         out: &mut Vec<Event>,
     ) {
@@ -233,8 +241,13 @@ impl ReferenceModel {
                 let mode = self.holders(name).first().map_or(Mode::Shared, |first| first.mode);
                 self.blockers(&SetMember::plain(name), mode).is_empty()
             };
-            let is_freed =
-                |own: &SetMember| is_open(&own.name) && freed.iter().any(|member| overlap(member, own));
+            let has_fewer_turns = self.version >= 6 && waiter.set.is_some();
+            let is_freed = |own: &SetMember| {
+                let mut overlapping = freed.iter().filter(|(member, _)| overlap(member, own));
+                is_open(&own.name)
+                    && overlapping.any(|(_, mode)| !(has_fewer_turns && are_shared(*mode, waiter.mode)))
+                    && (!(has_fewer_turns && waiter.is_any) || self.can_have(&waiter, own))
+            };
             let has_turn = ids.contains(&waiter.id) || waiter.members().iter().any(is_freed);
             let is_first = waiter.set.is_some() || self.waiters(&waiter.name)[0].id == waiter.id;
             let Some(name) = self.grantable(&waiter).filter(|_| has_turn && is_first) else { continue };
@@ -244,7 +257,7 @@ impl ReferenceModel {
                 self.remove_waiter(index, waiter.id, FinalState::OutOfTokens, out);
             }
             if !is_granted || waiter.set.is_none() || waiter.is_any {
-                freed.extend(waiter.members());
+                freed.extend(waiter.members().into_iter().map(|member| (member, Mode::Exclusive)));
             }
         }
     }

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::{
+    codec::FORMAT_VERSION,
     testing::golden,
     types::{NameSet, SetInfo},
 };
@@ -160,4 +161,66 @@ fn sets_take_less_memory_than_they_count() {
         let allocated = (memory.bytes_current + 16 * memory.count_current).cast_unsigned() + 128 * count;
         assert!(allocated < table.memory_used(), "{size}: {allocated} of {} bytes", table.memory_used());
     }
+}
+
+/// Queues 600 sets behind a lease on "x/0", and cancels them. Returns the turns that this gives to waiting sets.
+fn turns_of_leaving(request: impl Fn(u128) -> Acquire, step: u128) -> usize {
+    const SETS: u128 = 600;
+    let mut scenario = Scenario::with_sets([all(1, &["x/0"])]);
+    scenario.table.raise_version(FORMAT_VERSION);
+    for n in 0..SETS {
+        let seen = scenario.index;
+        scenario.ask(Acquire { seen, ..request(n + 10) });
+    }
+    assert!(scenario.table.counts().waiters > 500);
+
+    for n in 0..SETS {
+        let entry =
+            Entry { wall_unix_ms: 0, command: Command::Cancel { lease_id: id(n * step % SETS + 10) } };
+        scenario.table.apply(scenario.table.applied() + 1, 1, &entry, &mut Vec::new());
+    }
+    assert_eq!(scenario.table.counts().waiters, 0);
+    scenario.table.sets.turns / SETS as usize
+}
+
+#[test]
+fn set_that_leaves_a_long_line_gives_few_turns() {
+    let pair = |n: u128| all(n, &[&format!("x/{}", n % 5), &format!("x/{}", 5 + n % 7)]);
+    let reader = |n| Acquire { mode: Mode::Shared, ..all(n, &["x/0", "y"]) };
+    let below_or_above = |n| if n % 2 == 0 { all(n, &["x/"]) } else { all(n, &[&format!("x/{n}"), "y"]) };
+    let behind_own_lease = |n| of_program(1, all(n, &["x/0", "y"]));
+
+    // The first one first, the last one first, and in no order.
+    for step in [1, 599, 271] {
+        let turns = [
+            turns_of_leaving(pair, step),
+            turns_of_leaving(reader, step),
+            turns_of_leaving(below_or_above, step),
+            turns_of_leaving(behind_own_lease, step),
+        ];
+        assert!(turns.iter().all(|turns| *turns <= 3), "{turns:?} with step {step}");
+    }
+}
+
+#[test]
+fn set_passes_a_former_barrier_once_that_waits_for_its_program() {
+    let mut scenario = Scenario::with_sets([all(1, &["a"]), all(2, &["b"]), all(3, &["a", "b"])]);
+    scenario.table.raise_version(FORMAT_VERSION);
+    scenario.ask(all(4, &["b", "c"]));
+    scenario.end(2);
+    assert_eq!(scenario.holding(), [1]);
+
+    scenario.ask(all(5, &["d"]));
+    scenario.ask(of_program(1, all(6, &["b", "d"])));
+    scenario.end(5);
+    assert_eq!(scenario.holding(), [1, 6]);
+}
+
+#[test]
+fn grant_that_closes_a_circle_through_a_barrier_lets_the_rest_of_the_line_pass() {
+    let mut scenario = Scenario::with_sets([all(1, &["a", "b"]), all(2, &["a", "c"]), all(3, &["b", "c"])]);
+    scenario.table.raise_version(FORMAT_VERSION);
+    scenario.ask(of_program(2, all(4, &["b", "d"])));
+    scenario.end(1);
+    assert_eq!(scenario.holding(), [2, 4]);
 }

@@ -65,6 +65,7 @@ pub mod test_cluster;
 pub mod testing;
 mod transport;
 mod types;
+mod will;
 mod write_lease;
 
 // The front page. Every other type is in one of the modules of `interface/groups.rs`.

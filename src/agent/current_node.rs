@@ -22,7 +22,7 @@ use crate::{
     lease::{Answer, Requester, UsualAnswers},
     rpc::{Request, RequestError, StatusReport},
     runtime::{self, BoxFuture, Tasks, clock::Clock, lock, watch},
-    types::{AgentName, NodeId},
+    types::{AgentName, ClusterId, NodeId},
 };
 
 /// Why an agent that is starting can't answer.
@@ -233,6 +233,10 @@ impl Requester for CurrentNode {
             Slot::Node(node) | Slot::Lost(node) => node.id(),
             Slot::Empty(_) => NodeId::default(),
         }
+    }
+
+    fn cluster_id(&self) -> ClusterId {
+        self.get().map_or(ClusterId::NONE, |node| node.router().cluster_id())
     }
 
     fn stop_reason(&self) -> Option<String> {

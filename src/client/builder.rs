@@ -347,7 +347,7 @@ impl ClientBuilder {
             let tasks = Tasks::new();
             connector.lan.iter().for_each(|lan| lan.end_with(&tasks));
             let requester = FailoverClient::new(connector, hosts, connection, clock, tasks.clone());
-            Ok(Client::new(requester, tasks, host))
+            Ok(Client::start(requester, tasks, host).await)
         }))
     }
 }

@@ -56,7 +56,7 @@ use crate::{
     runtime::{self, BoxFuture, Either, Stopwatch, Tasks, clock::Clock, lock, watch},
     state_machine::Outcome,
     transport::{CallError, Security},
-    types::{AgentName, NodeId},
+    types::{AgentName, ClusterId, NodeId, Role},
 };
 
 const CLOSED: &str = "the client was closed";
@@ -94,6 +94,11 @@ pub(super) struct FailoverClient {
 }
 
 impl FailoverClient {
+    /// Whether it may only read.
+    pub(super) fn is_reader(&self) -> bool {
+        self.connector.role == Role::Reader
+    }
+
     pub(super) fn new(
         connector: Connector,
         hosts: Hosts,
@@ -237,6 +242,10 @@ impl Requester for FailoverClient {
 
     fn node_id(&self) -> NodeId {
         self.connection.borrow().node
+    }
+
+    fn cluster_id(&self) -> ClusterId {
+        self.connection.borrow().cluster
     }
 
     fn stop_reason(&self) -> Option<String> {

@@ -42,7 +42,8 @@ impl ClientBuilder {
             }
         };
         let tasks = Tasks::new();
-        Ok(Client::new(FailoverClient::new(connector, hosts, connection, clock, tasks.clone()), tasks, host))
+        let requester = FailoverClient::new(connector, hosts, connection, clock, tasks.clone());
+        Ok(Client::start(requester, tasks, host).await)
     }
 }
 

@@ -35,7 +35,7 @@ use self::failover::FailoverClient;
 pub use self::{builder::ClientBuilder, history::PastEvents};
 use crate::{
     error::{MemberError, ReadError},
-    lease::{ClusterHandle, Renewer, Requester as _},
+    lease::{ClusterHandle, Renewer, Requester as _, WillExecutor},
     rpc::{Call, ClusterHealth, Slowdown, StatusReport},
     runtime::{BoxFuture, Host, Tasks},
     types::NodeId,
@@ -112,7 +112,7 @@ impl Client {
         ClientBuilder::new(name.into())
     }
 
-    fn new(requester: Arc<FailoverClient>, tasks: Tasks, host: Host) -> Self {
+    async fn start(requester: Arc<FailoverClient>, tasks: Tasks, host: Host) -> Self {
         let renewer = Renewer::new(requester.clock().clone(), host);
         let stopping = tasks.clone();
         tasks.stop_with_runtime(async move { stopping.stopping().await }, |_| {});
@@ -120,7 +120,23 @@ impl Client {
         tasks.spawn(requester.clone().follow_cluster(renewer.clone()));
         tasks.spawn(requester.clone().follow_names(renewer.clone()));
         let cluster = ClusterHandle::new(requester.clone(), renewer.clone());
-        Self { shared: Arc::new(Shared { requester, renewer, cluster, tasks }) }
+        let client = Self { shared: Arc::new(Shared { requester, renewer, cluster, tasks }) };
+        client.execute_wills().await;
+        client
+    }
+
+    /// This client may be the successor of a process that has crashed, on a machine without an agent.
+    async fn execute_wills(&self) {
+        let Shared { requester, tasks, .. } = &*self.shared;
+        if requester.is_reader() {
+            return;
+        }
+
+        let mut executor = WillExecutor::new(requester.clone());
+        executor.start().await;
+        if !executor.is_finished() {
+            tasks.spawn(executor.run());
+        }
     }
 
     /// The status of the current agent. Behind a load balancer, it prefers an agent with a majority. Cancel-safe.

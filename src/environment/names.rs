@@ -59,6 +59,7 @@ pub(super) const SETTINGS: &[&str] = &[
     "TTL_MAX",
     "VOTERS_MAX",
     "VOTERS_MIN",
+    "WILL_DIR",
     "ZONE",
 ];
 /// `leasehold run` gives these to its command, except for the last three, which choose a program, seeds and faults for tests.

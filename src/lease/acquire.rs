@@ -15,37 +15,34 @@
 //!
 //! ARCHITECTURE.md ("How an acquire works") describes what the leader does then.
 
-use std::{
-    sync::{Arc, OnceLock},
-    time::Duration,
-};
+mod context;
+
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 
+pub(crate) use self::context::LeaseContext;
 use super::{
     Lease, Waiters,
     acquisition::{Acquisition, HolderOptions, JobOptions, OnWait, RequestOptions},
     cancel_on_drop::OpenCancels,
-    cluster::HeartbeatRecorder,
-    command_queue::CommandQueue,
-    grant_polls::GrantPolls,
-    renewer::{RenewalPolicy, Renewer},
+    renewer::RenewalPolicy,
     requested_names::RequestedNames,
-    requester::Requester,
-    state::{LeaseState, Watchdogs, watchdog_timer},
+    state::watchdog_timer,
     time_limit::TimeLimit,
 };
 use crate::{
     config::TtlError,
     error::AcquireError,
-    expiry::holder::HolderExpiry,
-    runtime::KillTimer,
     types::{
-        AgentName, Mode, Moment, Name, NameError, NameSet, ceil_ms, floor_ms,
+        AgentName, Mode, Name, NameError, NameSet, ceil_ms, floor_ms,
         limits::{LOCK_DELAY_MAX, METADATA_BYTES_MAX, PERIOD_MAX, TTL_MAX},
         look_alike, text,
     },
 };
+
+/// The remedy for an option that a `LeaseGuard` can't have.
+const USE_ACCESS: &str = "give the RaftLease to Access::read_write as WriteLease::Raft";
 
 /// A request for a lease, with its options. Made by [`ClusterHandle::lease`](crate::ClusterHandle::lease), and for several
 /// names by [`lease_all`](crate::ClusterHandle::lease_all), [`lease_subtree`](crate::ClusterHandle::lease_subtree) and
@@ -60,6 +57,7 @@ use crate::{
 /// | [`manual_release`](Self::manual_release) | a drop releases, too | only a call releases the lease |
 /// | [`grace_period`](Self::grace_period) | none | how long the lease stays valid when its agent or client stops |
 /// | [`watchdog`](Self::watchdog) | none | kills this process before anybody else gets a lease that it still has |
+/// | [`ends_with_process`](Self::ends_with_process) | after the ttl | frees the name as soon as this process has ended |
 /// | [`yield_to`](Self::yield_to) | nobody | the waiters that recall the lease |
 /// | [`mode`](Self::mode) | exclusive | whether other leases on the name can exist at the same time |
 /// | [`lock_delay`](Self::lock_delay) | none | how long the name stays reserved after an expiry |
@@ -81,6 +79,7 @@ pub struct LeaseRequest {
     policy: RenewalPolicy,
     is_guard: bool,
     has_watchdog: bool,
+    ends_with_process: bool,
     yield_to: Option<Waiters>,
     mode: Mode,
     lock_delay: Duration,
@@ -103,6 +102,7 @@ impl LeaseRequest {
             policy: RenewalPolicy::DEFAULT,
             is_guard: false,
             has_watchdog: false,
+            ends_with_process: false,
             yield_to: None,
             mode: Mode::Exclusive,
             lock_delay: Duration::ZERO,
@@ -239,6 +239,25 @@ impl LeaseRequest {
     ///   [split brain](crate::guide::guarantees#split-brain), such as a paused virtual machine.
     pub fn watchdog(mut self) -> Self {
         self.has_watchdog = true;
+        self
+    }
+
+    /// Frees the name within milliseconds when this process ends, as `flock` does, instead of after the ttl. The same holds for the
+    /// request's place in the queue. A [lock delay](Self::lock_delay) still follows.
+    ///
+    /// The proof is a file lock that only the kernel frees. So a process that is paused or cut off keeps its lease until the ttl, and
+    /// so does one whose forked child lives on. An `exec` counts as the end.
+    ///
+    /// An agent of the same cluster and user on this machine notices the end. Without one, the next agent or client that starts here does.
+    /// That needs Linux, and the cargo feature `ends-with-process`, which `tls` includes. Where it can't work, the lease lasts for its
+    /// ttl, and one warning says why. [Containers share a folder](crate::guide::leases#ending-a-lease-with-its-process).
+    ///
+    /// # Hazards
+    ///
+    /// **All work under the lease must be in this process, or be fenced.** A child process, or a statement that a database server still
+    /// runs, can outlast this process. It would then overlap with the next holder. A [`watchdog`](Self::watchdog) doesn't prevent that.
+    pub fn ends_with_process(mut self) -> Self {
+        self.ends_with_process = true;
         self
     }
 
@@ -454,6 +473,10 @@ impl LeaseRequest {
         if self.yield_to.is_some() {
             check_yield(&name, set.as_ref(), self.period, self.is_guard)?;
         }
+        if self.ends_with_process && self.is_guard {
+            let cause = text!["a LeaseGuard can't end with its process, because any process can use it"];
+            return Err(AcquireError::Refused { name, detail: cause.help(USE_ACCESS).to_string() });
+        }
         let timing = self.context.requester.timing();
         let ttl = self.ttl.unwrap_or(timing.ttl);
 
@@ -505,6 +528,7 @@ impl LeaseRequest {
                 policy: self.policy,
                 is_guard: self.is_guard,
                 kill_timer,
+                ends_with_process: self.ends_with_process,
                 yield_to: self.yield_to,
             },
             ttl,
@@ -529,60 +553,11 @@ fn check_yield(
         text!["a job that runs once per period can't yield, because its waiters wait for its result"]
             .help("let the job run to its end")
     } else if is_guard {
-        text!["a LeaseGuard can't yield, because nothing could tell it of a waiter"]
-            .help("give the RaftLease to Access::read_write as WriteLease::Raft")
+        text!["a LeaseGuard can't yield, because nothing could tell it of a waiter"].help(USE_ACCESS)
     } else {
         return Ok(());
     };
     Err(AcquireError::Refused { name: name.clone(), detail: cause.to_string() })
-}
-
-/// The parts of an agent or client that all its leases share. Each lease has one pointer to it.
-pub(crate) struct LeaseContext {
-    pub(crate) requester: Arc<dyn Requester>,
-    pub(crate) renewer: Arc<Renewer>,
-    pub(super) queue: Arc<CommandQueue>,
-    pub(super) grant_polls: GrantPolls,
-    pub(super) heartbeat_recorder: OnceLock<HeartbeatRecorder>,
-    /// Only for an agent or client of a test cluster.
-    pub(super) watchdogs: OnceLock<Arc<Watchdogs>>,
-}
-
-impl LeaseContext {
-    pub(crate) fn new(requester: Arc<dyn Requester>, renewer: Arc<Renewer>) -> Arc<Self> {
-        let queue = CommandQueue::new(requester.clone());
-        Arc::new(Self {
-            requester,
-            renewer,
-            queue,
-            grant_polls: GrantPolls::default(),
-            heartbeat_recorder: OnceLock::new(),
-            watchdogs: OnceLock::new(),
-        })
-    }
-
-    /// The state of a lease that counts from `sent`. With a timer it has a watchdog, and is `None` if no time is left.
-    pub(super) fn new_state(
-        &self,
-        name: &Name,
-        sent: Moment,
-        ttl: Duration,
-        kill_timer: Option<KillTimer>,
-    ) -> Option<Arc<LeaseState>> {
-        let clock = self.requester.clock().clone();
-        let expiry = HolderExpiry::new(sent, ttl, self.requester.timing().clock_drift_max);
-        let Some(timer) = kill_timer else { return Some(Arc::new(LeaseState::new(clock, expiry))) };
-
-        let description = format!("the lease on {name:?}");
-        let state = LeaseState::with_watchdog(clock, expiry, timer, description, self.renewer.file_lock());
-        state.check().ok()?;
-
-        let state = Arc::new(state);
-        if let Some(watchdogs) = self.watchdogs.get() {
-            watchdogs.add(&state);
-        }
-        Some(state)
-    }
 }
 
 impl From<TtlError> for AcquireError {

@@ -52,12 +52,13 @@ pub struct Election {
     name: Name,
     ttl: Option<Duration>,
     has_watchdog: bool,
+    ends_with_process: bool,
     yield_to: Option<Waiters>,
 }
 
 impl Election {
     pub(super) fn new(cluster: ClusterHandle, name: Name) -> Self {
-        Self { cluster, name, ttl: None, has_watchdog: false, yield_to: None }
+        Self { cluster, name, ttl: None, has_watchdog: false, ends_with_process: false, yield_to: None }
     }
 
     /// Sets the [ttl](LeaseRequest::ttl) of this candidate's leadership.
@@ -71,6 +72,13 @@ impl Election {
     #[must_use]
     pub fn watchdog(mut self) -> Self {
         self.has_watchdog = true;
+        self
+    }
+
+    /// Ends this candidate's leadership or candidacy as soon as its process has ended. [`LeaseRequest::ends_with_process`] has the hazards.
+    #[must_use]
+    pub fn ends_with_process(mut self) -> Self {
+        self.ends_with_process = true;
         self
     }
 
@@ -97,6 +105,9 @@ impl Election {
         }
         if self.has_watchdog {
             request = request.watchdog();
+        }
+        if self.ends_with_process {
+            request = request.ends_with_process();
         }
         if let Some(waiters) = &self.yield_to {
             request = request.yield_to(waiters.clone());

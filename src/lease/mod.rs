@@ -8,6 +8,7 @@
 //! | Who renews leases, and when? | `renewer.rs`, `renewal_schedule.rs`; for `Lease::renew`, `command_queue.rs` |
 //! | How does a lease end? | this file: release and drop; `transfer.rs`; `recall.rs`; at a stop, `renewer/stop.rs` |
 //! | Who may release a lease, and when? | `release_rule.rs`; during an outage, `background_release.rs` |
+//! | How does a lease end with its process? | `will_slots.rs`, `will_executor.rs` |
 //! | When does a waiter recall a holder? | `yielding.rs` |
 //! | How does a request reach the cluster? | `command_queue.rs`, `requester.rs`, `attempts.rs` |
 //! | Which methods do agents and clients share? | `cluster.rs`, `admin.rs`, `watch.rs` |
@@ -43,6 +44,8 @@ mod state;
 pub(crate) mod time_limit;
 mod transfer;
 mod watch;
+mod will_executor;
+mod will_slots;
 mod yielding;
 
 /// The fuzz targets for what leases store.
@@ -76,6 +79,7 @@ pub(crate) use self::{
     requester::{Answer, Requester},
     single_call::{call_once, repeat_init, slow_link_allowance, try_ask_once, try_call_once},
     state::{LeaseState, Watchdogs, check_watchdog_ttl, watchdog_timer},
+    will_executor::WillExecutor,
 };
 pub use self::{
     acquire::LeaseRequest,

@@ -5,7 +5,7 @@
 //! waits for all of them.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
@@ -42,6 +42,10 @@ impl PendingReleases {
 
     pub(super) fn count(&self) -> usize {
         self.lock().len()
+    }
+
+    pub(super) fn ids(&self) -> BTreeSet<LeaseId> {
+        self.lock().keys().map(|(_, id)| *id).collect()
     }
 
     /// Waits until the releases of this name or set that have begun have ended. Cancel-safe.

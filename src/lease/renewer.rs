@@ -46,6 +46,7 @@ use super::{
     renewal_schedule::{DueRenewals, RenewalSchedule},
     requester::Requester,
     state::LeaseState,
+    will_slots::WillSlots,
     yielding::Yields,
 };
 use crate::{
@@ -72,6 +73,7 @@ pub(crate) struct Renewer {
     /// The lock of the data directory, or those of the local cluster.
     file_lock: Mutex<Weak<KeptLock>>,
     pub(super) pending_releases: PendingReleases,
+    pub(super) will_slots: WillSlots,
     pub(super) yields: Yields,
 }
 
@@ -292,7 +294,7 @@ impl Renewer {
     pub(crate) fn new(clock: Arc<dyn Clock>, host: Host) -> Arc<Self> {
         #[cfg(feature = "metrics")]
         crate::metrics::register_counters();
-        let (state, wake, file_lock, pending_releases, yields) = Default::default();
+        let (state, wake, file_lock, pending_releases, will_slots, yields) = Default::default();
         Arc::new(Self {
             clock,
             host,
@@ -301,6 +303,7 @@ impl Renewer {
             is_recalling: watch::Sender::new(false),
             file_lock,
             pending_releases,
+            will_slots,
             yields,
         })
     }

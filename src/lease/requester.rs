@@ -15,7 +15,7 @@ use crate::{
     config::Timing,
     rpc::{Call, Request, RequestError, Response, words::stopped_before},
     runtime::{BoxFuture, clock::Clock},
-    types::{AgentName, NodeId, limits::ACQUIRES_IN_FLIGHT_MAX},
+    types::{AgentName, ClusterId, NodeId, limits::ACQUIRES_IN_FLIGHT_MAX},
 };
 
 /// The result of a request, after all attempts.
@@ -64,6 +64,9 @@ pub(crate) trait Requester: Send + Sync + 'static {
 
     /// The present node id of this agent or client. It changes with the cluster.
     fn node_id(&self) -> NodeId;
+
+    /// The present cluster. [`ClusterId::NONE`] before the first one.
+    fn cluster_id(&self) -> ClusterId;
 
     /// Why the agent or client sends nothing any more. `None` while it runs, and while it releases its leases.
     fn stop_reason(&self) -> Option<String> {

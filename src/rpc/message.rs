@@ -152,7 +152,8 @@ pub(crate) enum Request {
     Remove { node: NodeId },
     /// Asks a member whether it knows a later state of the sender's data directory. Needs the role `member`.
     CheckDirectory(DirectoryState),
-    /// Expires leases and waiters now, because the process that had them has ended. Needs the role `member`.
+    /// Expires leases and waiters now, because the process that had them has ended. An agent of release 0.1.8 needs the role
+    /// `member` for it, and answers before they have ended.
     ExpireNow {
         /// At most [`RENEW_MAX`](crate::types::limits::RENEW_MAX).
         leases: Vec<LeaseId>,
@@ -260,7 +261,6 @@ impl Request {
             | Self::Promote { .. }
             | Self::Remove { .. }
             | Self::CheckDirectory(_)
-            | Self::ExpireNow { .. }
             | Self::TimeLeft { .. }
             | Self::RenewInTerm { .. }
             | Self::StepDown { .. }
@@ -274,6 +274,7 @@ impl Request {
             | Self::Batch(_)
             | Self::AwaitGrant { .. }
             | Self::Transfer { .. }
+            | Self::ExpireNow { .. }
             | Self::Revoke { .. } => Role::Client,
             Self::Holder { .. }
             | Self::Leases { .. }

@@ -133,7 +133,7 @@ where
 }
 
 /// Whether the caller runs on a thread of the library.
-pub(super) fn is_on_own_thread() -> bool {
+pub(crate) fn is_on_own_thread() -> bool {
     HOST.with(|host| host.get().is_some())
 }
 

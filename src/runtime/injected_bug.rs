@@ -211,6 +211,10 @@ mod switch {
         NewClusterNeverGivesWay,
         /// A cluster that has had members in memory reopens at once, with its old tokens.
         ReopensWithOldTokens,
+        /// An executor takes a will for ended although its process lives.
+        LivingWillExecuted,
+        /// An executor ends the leases of the node that has written a will, instead of the lease ids in it.
+        WillNamesNode,
     }
 
     thread_local! {

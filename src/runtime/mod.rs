@@ -75,7 +75,7 @@ pub(crate) mod watch;
 
 pub(crate) use self::{
     foreign::run_foreign,
-    host::{Host, HostSettings},
+    host::{Host, HostSettings, is_on_own_thread},
     kept_lock::KeptLock,
     kill_timer::{Alarm, KillTimer},
     log_limit::{LogLimit, SummedLog, log_limited},

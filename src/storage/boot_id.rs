@@ -13,7 +13,7 @@ const LINUX_FILE: &str = "/proc/sys/kernel/random/boot_id";
 const MACOS_COMMAND: [&str; 3] = ["/usr/sbin/sysctl", "-n", "kern.bootsessionuuid"];
 
 /// `None` if the system doesn't tell it. Blocks.
-pub(super) fn boot_id() -> Option<String> {
+pub(crate) fn boot_id() -> Option<String> {
     static OF_MACOS: OnceLock<Option<String>> = OnceLock::new();
     if cfg!(target_os = "macos") {
         return OF_MACOS.get_or_init(|| printed_by(MACOS_COMMAND)).clone();

@@ -73,6 +73,8 @@ use std::{fmt, io};
 use async_trait::async_trait;
 use bytes::Bytes;
 
+#[cfg(target_os = "linux")]
+pub(crate) use self::boot_id::boot_id;
 #[cfg(feature = "http")]
 pub(crate) use self::disk_usage::DiskUsage;
 pub use self::error::StorageError;

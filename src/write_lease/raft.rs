@@ -146,6 +146,7 @@ pub struct RaftLease {
     name: Name,
     ttl: Option<Duration>,
     metadata: Bytes,
+    ends_with_process: bool,
     yield_to: Option<Waiters>,
     /// The leases granted through this value and its clones.
     granted: Arc<Mutex<BTreeMap<LeaseId, Arc<Lease>>>>,
@@ -173,6 +174,7 @@ impl RaftLease {
             name,
             ttl: None,
             metadata,
+            ends_with_process: false,
             yield_to: None,
             granted,
             adopted,
@@ -202,6 +204,15 @@ impl RaftLease {
     #[must_use]
     pub fn metadata(mut self, metadata: impl Into<Bytes>) -> Self {
         self.metadata = metadata.into();
+        self
+    }
+
+    /// Frees the lease of an [`Access`](crate::Access) as soon as its process has ended. [`LeaseRequest::ends_with_process`] has the hazards.
+    ///
+    /// Any process can use a [`LeaseGuard`], so [`acquire`](WriteLeaseProvider::acquire) fails with this option.
+    #[must_use]
+    pub fn ends_with_process(mut self) -> Self {
+        self.ends_with_process = true;
         self
     }
 
@@ -241,6 +252,9 @@ impl RaftLease {
         let mut request = self.cluster().lease(self.name.as_str()).metadata(self.metadata.clone());
         if let Some(ttl) = self.ttl {
             request = request.ttl(ttl);
+        }
+        if self.ends_with_process {
+            request = request.ends_with_process();
         }
         if let Some(waiters) = &self.yield_to {
             request = request.yield_to(waiters.clone());

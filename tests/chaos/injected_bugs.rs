@@ -21,7 +21,7 @@ use leasehold::{
 
 use crate::{
     MS, S, batching, copied_disks, deployment, fleet, leadership, overload, redeployment, schedules, sets,
-    shards, slow_links, slow_parts, swarm, takeover, watchdog,
+    shards, slow_links, slow_parts, swarm, takeover, watchdog, wills,
 };
 
 /// Each bug must be found with this many seeds.
@@ -135,6 +135,9 @@ fn run_with(seed: u64, bug: InjectedBug, is_injected: bool, faults: FaultPlan) -
     }
     if watchdog::BUGS.contains(&bug) {
         return watchdog::run(seed, is_injected.then_some(bug)).map(drop);
+    }
+    if wills::BUGS.contains(&bug) {
+        return wills::run(seed, is_injected.then_some(bug)).map(drop);
     }
     if sets::BUGS.contains(&bug) {
         return sets::run(seed, is_injected.then_some(bug), faults).map(drop);

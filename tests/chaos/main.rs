@@ -47,6 +47,7 @@
 //! | `unsimulated.rs` | a workload that uses sockets, threads or another runtime fails |
 //! | `write_leases.rs` | `Access` and its providers run on the simulated clock |
 //! | `watchdog.rs` | a holder with a watchdog has given up or crashed before the next grant |
+//! | `wills.rs` | a lease ends soon after the crash of its process, and never while that lives |
 //! | `yielding.rs` | a waiter recalls a holder that yields, and gets the name next |
 //! | `random_script.rs` | the script that `replay.rs` runs |
 //! | `seeds.rs` | the number of seeds of each test, and their threads |
@@ -112,6 +113,7 @@ mod unrecorded_calls;
 mod unsimulated;
 mod warnings;
 mod watchdog;
+mod wills;
 mod write_leases;
 mod yielding;
 

@@ -7,6 +7,7 @@
 //! | `aliases` | the old names of items do what they did |
 //! | `client` | leases of a process without an agent |
 //! | `cluster` | elections, leases, membership, restarts and failures of a cluster of agents |
+//! | `ends_with_process` | a killed holder frees its name at once, and a living one never does |
 //! | `environment` | agents and clients with settings from environment variables |
 //! | `errors` | `?` converts every error, and each says whether trying again can help |
 //! | `fault_proxy` | the proxy that cuts and delays connections between real agents |
@@ -48,6 +49,8 @@ mod client;
 mod cluster;
 #[path = "../common/effort.rs"]
 mod effort;
+#[cfg(target_os = "linux")]
+mod ends_with_process;
 mod environment;
 mod errors;
 mod fault_proxy;

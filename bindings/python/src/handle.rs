@@ -37,6 +37,7 @@ struct AcquireOptions {
     lock_delay: f64,
     renew: bool,
     watchdog: bool,
+    ends_with_process: bool,
     /// The shortest holding time of a lease that yields.
     yield_after: Option<f64>,
     /// Whether Python tests each waiter.
@@ -123,6 +124,9 @@ impl Handle {
         }
         if options.watchdog {
             request = request.watchdog();
+        }
+        if options.ends_with_process {
+            request = request.ends_with_process();
         }
 
         let mut waiter_tests = None;

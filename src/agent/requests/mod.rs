@@ -8,8 +8,9 @@
 //!                                         └─────────► forwarder ──► the leader's server ──► its leader_handler
 //! ```
 //!
-//! `member_calls` passes a request on to one particular member.
+//! `member_calls` passes a request on to one particular member. `early_expiry` repeats an `ExpireNow` until it has had its effect.
 
+mod early_expiry;
 mod forwarder;
 pub(super) mod leader_handler;
 pub(super) mod leader_route;

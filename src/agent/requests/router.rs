@@ -4,7 +4,7 @@
 use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 
 use super::{
-    leader_handler::upgrade_needed, leader_route::LeaderRoute, replica_handler::ReplicaHandler,
+    early_expiry, leader_handler::upgrade_needed, leader_route::LeaderRoute, replica_handler::ReplicaHandler,
     replica_state::ReplicaState,
 };
 use crate::{
@@ -18,10 +18,10 @@ use crate::{
     config::Timing,
     lease::{Answer, Requester, UsualAnswers},
     raft::Replica,
-    rpc::{Request, RequestError, StatusReport},
+    rpc::{Request, RequestError, Response, StatusReport},
     runtime::{self, BoxFuture, Either, Tasks, clock::Clock},
     state_machine::HolderInfo,
-    types::{AgentName, LeaseId, LeaseScope, LeaseUse, Name, NodeId, Rights},
+    types::{AgentName, ClusterId, LeaseId, LeaseScope, LeaseUse, Name, NodeId, Rights},
 };
 #[cfg(feature = "http")]
 use crate::{
@@ -34,6 +34,7 @@ use crate::{
 pub(crate) struct Router {
     settings: Arc<AgentSettings>,
     node_id: NodeId,
+    cluster: ClusterId,
     lifecycle: Arc<Lifecycle>,
     replica: Arc<Replica>,
     leader: Arc<LeaderRoute>,
@@ -56,6 +57,7 @@ impl Router {
         Arc::new(Self {
             settings,
             node_id,
+            cluster: context.cluster,
             lifecycle,
             replica,
             local: ReplicaHandler::new(context, leader.clone(), notifier, history.clone()),
@@ -172,6 +174,10 @@ impl Requester for Router {
         self.node_id
     }
 
+    fn cluster_id(&self) -> ClusterId {
+        self.cluster
+    }
+
     fn usual_answers(&self) -> UsualAnswers {
         self.leader.usual_answers()
     }
@@ -193,6 +199,11 @@ impl Requester for Router {
             if !request.needs_leader() {
                 // Boxed, so that the futures of requests to the leader stay small.
                 return Answer::new(Box::pin(self.local.handle(request, timeout)).await, false);
+            }
+            if let Request::ExpireNow { leases } = request {
+                let expired =
+                    Box::pin(early_expiry::expire(&self.leader, &self.replica, leases, timeout)).await;
+                return Answer::new(expired.map(|()| Response::Done), false);
             }
             if let Err(error) = self.check_version(request, timeout).await {
                 return Answer::new(Err(error), false);

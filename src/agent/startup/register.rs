@@ -2,6 +2,8 @@
 
 use std::{convert::identity, sync::Arc, time::Duration};
 
+use futures_util::{FutureExt as _, future::join};
+
 use super::{StartFailure, Startup, find_cluster::FoundCluster};
 use crate::{
     agent::{
@@ -11,6 +13,7 @@ use crate::{
         node::Node,
     },
     error::StartError,
+    lease::WillExecutor,
     rpc::{Call, RequestError},
     runtime::{self, injected_bug::injected},
     types::{LeaseId, limits::RENEW_MAX},
@@ -33,7 +36,10 @@ pub(super) async fn run(
         .or(node.lifecycle().wait_until_stopped(), |reason| Err(StartError::StoppedItself { reason }.into()))
         .or(node.wait_until_cluster_is_lost(), Err)
         .await?;
-    startup.tasks.spawn(node.clone().keep_registered());
+
+    let mut executor = will_executor(startup, node);
+    executor.start().await;
+    startup.tasks.spawn(join(node.clone().keep_registered(), executor.run()).map(drop));
 
     // Before the program can acquire anything, so that only guards of earlier starts are recorded.
     if startup.identity_store.is_some()
@@ -56,6 +62,19 @@ pub(super) async fn run(
     }
     // Its storage may have failed meanwhile.
     node.lifecycle().stop_reason().map_or(Ok(()), |reason| Err(StartError::StoppedItself { reason }.into()))
+}
+
+fn will_executor(startup: &Startup, node: &Node) -> WillExecutor {
+    let backends = &startup.settings.backends;
+    let executor = WillExecutor::new(node.router().clone());
+
+    // No other process can hold a lease of a cluster inside of this one.
+    if backends.network.is_some() {
+        return executor;
+    }
+
+    // A program that brings its own streams may share a runtime without I/O.
+    executor.watching(backends.is_tcp() || runtime::is_on_own_thread())
 }
 
 /// Registers the node as a member, and waits until it can serve requests.

@@ -84,6 +84,14 @@ impl Sim {
         });
     }
 
+    /// Lets the processes of two agents see each other's end, as on one machine. So each of them frees the other's leases that
+    /// [end with their process](crate::LeaseRequest::ends_with_process). Without this, only the next start of the same agent does.
+    ///
+    /// Their clocks, disks and links stay their own. For a third agent, call it again with the same `beside`.
+    pub fn share_wills(&self, agent: usize, beside: usize) {
+        crate::will::simulated::share_folder(machine(agent), machine(beside));
+    }
+
     /// A real program ends with its agent. Only the simulation's own clients go on, to test the calls of a stopped agent.
     fn may_start_on(&self, agent: &Agent) -> bool {
         self.has_own_clients || !agent.is_recalling() && agent.stopped().now_or_never().is_none()

@@ -238,6 +238,7 @@ impl Sim {
         let ProgramState { process_checks, locked_files, .. } = &self.shared.program;
         let ended = self.shared.executor.current();
         process_checks.borrow_mut().retain(|(process, _)| *process != ended);
+        crate::will::simulated::handle_process_end(ended);
         if let Some(agent) = ended.machine.checked_sub(machine(0)) {
             self.aim().steps.borrow_mut().handle_process_end(agent);
             self.aim().requests.borrow_mut().handle_process_end(agent);

@@ -29,5 +29,6 @@ pub(in crate::lease) struct HolderOptions {
     pub(in crate::lease) is_guard: bool,
     /// `None` without a watchdog.
     pub(in crate::lease) kill_timer: Option<KillTimer>,
+    pub(in crate::lease) ends_with_process: bool,
     pub(in crate::lease) yield_to: Option<Waiters>,
 }

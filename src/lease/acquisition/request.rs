@@ -100,6 +100,13 @@ impl Acquisition {
         });
         self.requests.has_requested.store(true, Ordering::Release);
         *progress = Progress::Sent(now, CancelOnDrop::new(self, lease_id, owner.node));
+
+        // Before the request is sent, so that the process can't end with a lease that its will lacks.
+        if self.holder.ends_with_process {
+            let renewer = &self.context.renewer;
+            renewer.will_slots.add(lease_id, renewer, &*self.context.requester);
+        }
+
         Some(Acquire {
             name: self.options.name.clone(),
             lease_id,

@@ -62,6 +62,8 @@ impl Renewer {
     }
 
     fn keep_lock(&self, id: &LeaseId, lease: &LeaseState) {
+        self.will_slots.keep_until(id, lease.held_until());
+
         let left = self.time_to_expiry(lease);
         if let Some(file_lock) = self.file_lock()
             && !left.is_zero()

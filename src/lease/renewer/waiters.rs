@@ -77,6 +77,12 @@ impl Drop for WaiterHandle {
 }
 
 impl Renewer {
+    /// Whether the id is that of a lease, a waiter, or an acquire that is on its way.
+    pub(in crate::lease) fn holds_or_requests(&self, id: &LeaseId) -> bool {
+        let state = self.lock();
+        state.entries.get(id).is_some() || state.requested.contains(id)
+    }
+
     /// Adds a waiter, which is renewed until the returned handle is dropped. Its request was sent at `sent`.
     pub(in super::super) fn add_waiter(
         self: &Arc<Self>,

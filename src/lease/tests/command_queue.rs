@@ -91,6 +91,10 @@ impl Requester for Scripted {
         NodeId::from_bits(1)
     }
 
+    fn cluster_id(&self) -> crate::ClusterId {
+        crate::ClusterId::from_bits(1)
+    }
+
     fn acquires_max(&self) -> usize {
         self.acquires_max.load(Ordering::Relaxed)
     }

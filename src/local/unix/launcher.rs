@@ -143,7 +143,9 @@ fn spawn(program: &Path, directory: &Directory) -> io::Result<Child> {
     for (name, _) in
         std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"LEASEHOLD_"))
     {
-        command.env_remove(name);
+        if name != crate::will::FOLDER_VARIABLE {
+            command.env_remove(name);
+        }
     }
     command.arg(SERVER_COMMAND).arg(directory.path()).current_dir("/");
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(directory.create_log()?).spawn()

@@ -99,6 +99,7 @@ fn texts(bytes: &[u8]) {
         Some((8, rest)) => write_lease::fuzz::token_file(rest),
         #[cfg(feature = "http")]
         Some((9, rest)) => crate::http::fuzz::request_part(rest),
+        Some((10, rest)) => crate::will::fuzz::will_file(rest),
         _ => {}
     }
 }

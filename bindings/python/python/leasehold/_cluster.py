@@ -47,6 +47,7 @@ class _CampaignOptions(TypedDict, total=False):
 
     ttl: Duration | None
     watchdog: bool
+    ends_with_process: bool
     yield_to: YieldTo
     yield_after: Duration
 
@@ -157,6 +158,7 @@ class Cluster:
         accept_repeats: bool = False,
         program: str | None = None,
         watchdog: bool = False,
+        ends_with_process: bool = False,
         yield_to: YieldTo = False,
         yield_after: Duration = 1.0,
         **unknown: NoReturn,
@@ -182,6 +184,9 @@ class Cluster:
           process. Give threads that work independently different values.
         - `watchdog`: before anybody else gets the lease, the program has given it up, or this process has been killed.
           For storage that checks no tokens, such as an embedded database.
+        - `ends_with_process`: on Linux, the lease or the place in the queue ends as soon as this process and its forked
+          children have ended. All work under it must be in these processes, or be fenced: a subprocess or a statement
+          in a database server could overlap with the next holder.
         - `yield_to`: `True` lets any waiter set `Lease.recalled`. A function lets only the waiters do so for which it
           returns true, as in `lambda waiter: waiter.metadata == b"main"`; the release then hands the lease to that
           waiter's agent or client. The function is called once for each waiter, in a thread of its own. An exception
@@ -209,6 +214,7 @@ class Cluster:
             "lock_delay": seconds(lock_delay),
             "renew": renew,
             "watchdog": watchdog,
+            "ends_with_process": ends_with_process,
             **yield_options(yield_to, yield_after),
             "once_per": seconds(once_per),
             "retry_failed": retry_failed,
@@ -549,6 +555,7 @@ class Election:
         blocking_timeout: Duration | None = None,
         ttl: Duration | None = None,
         watchdog: bool = False,
+        ends_with_process: bool = False,
         yield_to: YieldTo = False,
         yield_after: Duration = 1.0,
         **unknown: NoReturn,
@@ -565,6 +572,7 @@ class Election:
             blocking_timeout=blocking_timeout,
             ttl=ttl,
             watchdog=watchdog,
+            ends_with_process=ends_with_process,
             yield_to=yield_to,
             yield_after=yield_after,
         )

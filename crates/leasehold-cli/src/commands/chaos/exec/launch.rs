@@ -98,6 +98,8 @@ impl Fleet {
         command.env("LEASEHOLD_DATA_DIR", self.data_dirs.join(replica_name(host)));
         // Otherwise the replica would reach the user's own local cluster, through its Unix socket.
         command.env("LEASEHOLD_LOCAL_DIR", self.data_dirs.join(format!("{}-local", replica_name(host))));
+        // No other host could see that a replica's process has ended.
+        command.env("LEASEHOLD_WILL_DIR", self.data_dirs.join(format!("{}-wills", replica_name(host))));
         if TTL_VARIABLES.iter().all(|name| variables::value(name).is_none()) {
             command.env("LEASEHOLD_TTL", DEFAULT_TTL);
         }

@@ -1,0 +1,88 @@
+//! [`WillSlots`]: the entries of one agent or client in the [will](crate::will) of its process.
+//!
+//! A lease id can end in many ways, and a lease without the option must pay for none of this. So no end reports here. Instead, the slots
+//! of the ids that the renewer no longer knows are freed each time that the number of slots has doubled. Until then a will names ids that
+//! have ended, which is harmless.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use super::{renewer::Renewer, requester::Requester};
+use crate::{
+    runtime::{injected_bug::injected, lock},
+    types::{LeaseId, Moment},
+    will::{Entry, Slot},
+};
+
+/// No slots are freed below this number.
+const SWEEP_MIN: usize = 64;
+
+/// See the module's documentation.
+#[derive(Default)]
+pub(super) struct WillSlots(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    slots: BTreeMap<LeaseId, UsedSlot>,
+    sweep_at: usize,
+}
+
+struct UsedSlot {
+    _slot: Slot,
+    /// For a lease that is left to expire, its deadline.
+    keep_until: Moment,
+}
+
+impl WillSlots {
+    /// Lets a lease id end with this process. Call this before its acquire is sent, and after the renewer has the request.
+    pub(super) fn add(&self, id: LeaseId, renewer: &Renewer, requester: &dyn Requester) {
+        static HAS_WARNED: AtomicBool = AtomicBool::new(false);
+
+        self.sweep(renewer, requester.clock().now());
+        injected!(WillNamesNode => crate::will::simulated::note_node(id, requester.node_id()));
+        match Slot::write(Entry { cluster: requester.cluster_id(), lease: id }) {
+            Ok(slot) => {
+                drop(lock(&self.0).slots.insert(id, UsedSlot { _slot: slot, keep_until: Moment::ZERO }))
+            }
+            Err(cause) if HAS_WARNED.swap(true, Ordering::Relaxed) => {
+                tracing::debug!(%id, %cause, "a lease won't end with this process");
+            }
+            Err(cause) => tracing::warn!("if this process ends, its leases last for their ttl: {cause}"),
+        }
+    }
+
+    /// Keeps the entry of a lease that is left to expire, if it has one.
+    pub(super) fn keep_until(&self, id: &LeaseId, deadline: Moment) {
+        if let Some(used) = lock(&self.0).slots.get_mut(id) {
+            used.keep_until = deadline;
+        }
+    }
+
+    fn sweep(&self, renewer: &Renewer, now: Moment) {
+        let mut unused: Vec<LeaseId> = {
+            let state = lock(&self.0);
+            if state.slots.len() < state.sweep_at.max(SWEEP_MIN) {
+                return;
+            }
+            state.slots.keys().copied().collect()
+        };
+
+        // Without our lock, which the renewer takes under its own.
+        unused.retain(|id| !renewer.holds_or_requests(id));
+        let releasing = renewer.pending_releases.ids();
+        unused.retain(|id| !releasing.contains(id));
+
+        let mut state = lock(&self.0);
+        for id in unused {
+            if state.slots.get(&id).is_some_and(|used| used.keep_until <= now) {
+                state.slots.remove(&id);
+            }
+        }
+        state.sweep_at = 2 * state.slots.len();
+    }
+}

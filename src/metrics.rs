@@ -14,7 +14,7 @@
 //! | `leasehold_commit_seconds` | histogram | | the time from the proposal of an acquire, release or other change to its result; only at the leader |
 //! | `leasehold_disk_write_seconds` | histogram | | the time until a log entry was durable on this agent's disk |
 //! | `leasehold_snapshot_seconds` | histogram | | the time to write a snapshot |
-//! | `leasehold_expired_total` | counter | `reason` | the leases and waiters of the cluster that were lost: `holder_silent`, `waiter_silent` or `revoked`; only at the leader |
+//! | `leasehold_expired_total` | counter | `reason` | the leases and waiters of the cluster that were lost: `holder_silent`, `waiter_silent`, `process_ended` or `revoked`; only at the leader |
 //! | `leasehold_clock_anomalies_total` | counter | `kind` | the leader was `stalled`, or its clock `went_back` |
 //! | `leasehold_leader` | gauge | `agent` | 1 while this agent is the leader, otherwise 0 |
 //! | `leasehold_term` | gauge | `agent` | the Raft term; every election increases it |
@@ -68,7 +68,7 @@ use crate::{
     error::AcquireError,
     expiry::holder::LossReason,
     rpc::RenewResult,
-    state_machine::{EndReason, Event, FinalState},
+    state_machine::{EndReason, Event, ExpiryCause, FinalState},
     types::AgentName,
 };
 #[cfg(feature = "http")]
@@ -86,6 +86,7 @@ pub(crate) fn register_counters() {
         ("leasehold_clock_anomalies_total", "kind", "went_back"),
         ("leasehold_expired_total", "reason", "holder_silent"),
         ("leasehold_expired_total", "reason", "waiter_silent"),
+        ("leasehold_expired_total", "reason", "process_ended"),
     ] {
         ::metrics::counter!(name, label => value).increment(0);
     }
@@ -171,8 +172,9 @@ pub(crate) fn record_commit(duration: Duration) {
 /// Counts a lease or waiter that was not renewed in time, or was revoked. Only the leader calls this.
 pub(crate) fn count_if_expired(event: &Event) {
     let reason = match event {
-        Event::Ended { reason: EndReason::Expired, .. } => "holder_silent",
         Event::Ended { reason: EndReason::Revoked(_), .. } => "revoked",
+        _ if event.cause() == Some(ExpiryCause::ProcessEnded) => "process_ended",
+        Event::Ended { reason: EndReason::Expired, .. } => "holder_silent",
         Event::LeftQueue { reason: FinalState::Expired, .. } => "waiter_silent",
         _ => return,
     };

@@ -142,8 +142,10 @@ async fn hand_over_if_still_at(applied: u64, context: &NodeContext) {
 async fn majority_that_syncs(consensus: &Consensus, linger: Duration) -> Option<BTreeSet<NodeId>> {
     let term = consensus.leadership().term;
     let (_, index_before) = consensus.replication();
-    let entry =
-        Entry { wall_unix_ms: clock::wall_unix_ms(), command: Command::Expire { term, targets: Vec::new() } };
+    let entry = Entry {
+        wall_unix_ms: clock::wall_unix_ms(),
+        command: Command::Expire { term, targets: Vec::new(), causes: Vec::new() },
+    };
     // Its outcome would wait for the state machine.
     let _ = runtime::timeout(SYNC_LOOK_PAUSE, consensus.propose_in(term, entry)).await;
 

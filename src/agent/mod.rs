@@ -352,26 +352,6 @@ impl Agent {
         Ok(self.shared.current.node_within(READ_TIMEOUT).await?.router().find(id, READ_TIMEOUT).await?)
     }
 
-    /// The time until each of these leases expires, if it is not renewed. Leases that have ended are missing. All are
-    /// missing if the leader doesn't answer.
-    #[cfg(feature = "http")]
-    pub(crate) async fn time_left(
-        &self,
-        leases: &[(Name, HolderInfo)],
-    ) -> std::collections::BTreeMap<crate::types::Token, Duration> {
-        let Some(node) = self.current_node() else { return Default::default() };
-        let (tokens, leases): (Vec<_>, _) = {
-            let replica = node.replica().read();
-            let held = leases
-                .iter()
-                .filter_map(|(name, holder)| replica.table().lease_with_token(name, holder.token));
-            held.map(|view| (view.lease.token, view.lease.lease_id)).unzip()
-        };
-        let within = self.shared.current.settings().attempt_timeout();
-        let times = node.router().leader().call(&Call::time_left(leases), within).await.unwrap_or_default();
-        tokens.into_iter().zip(times).filter_map(|(token, time)| Some((token, time?))).collect()
-    }
-
     /// The time until the first lease of the cluster expires, if it is not renewed. Only the leader knows it.
     #[cfg(feature = "http")]
     pub(crate) fn shortest_remaining(&self) -> Option<Duration> {

@@ -264,7 +264,7 @@ impl ChangeLine {
         // Greater than all tokens, so that it can't be confused with one.
         let lease_id = LeaseId::from_bits(u128::from(self.lease) << 64);
         LoggedChange {
-            change: Change { index, time: time_of(wall_unix_ms), kind: self.kind, set: None },
+            change: Change { index, time: time_of(wall_unix_ms), kind: self.kind, set: None, cause: None },
             lease_id,
             from_queue: self.from_queue,
             mode: self.mode,

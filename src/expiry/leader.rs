@@ -72,6 +72,7 @@ use std::{mem, time::Duration};
 use self::inheritance::{Inheritance, STEP_PAUSE};
 use crate::{
     runtime::injected_bug::injected,
+    state_machine::ExpiryCause,
     types::{
         Drift, LeaseId, Moment, Token,
         block_map::BlockMap,
@@ -109,6 +110,7 @@ struct Deadline {
     span_ms: u32,
     has_token: bool,
     is_renewed: bool,
+    process_has_ended: bool,
     state: DeadlineState,
 }
 
@@ -123,6 +125,7 @@ impl Deadline {
             token: token.map_or(0, Token::get),
             has_token: token.is_some(),
             is_renewed: false,
+            process_has_ended: false,
             state: DeadlineState::Renewable,
         }
     }
@@ -264,7 +267,9 @@ impl LeaderExpiry {
     }
 
     fn grant_to_waiter(&mut self, id: LeaseId, waiter: Deadline, token: Option<Token>, now: Moment) {
-        let mut holder = Deadline { state: waiter.state, ..Deadline::new(waiter.at, token, waiter.span_ms) };
+        let Deadline { state, process_has_ended, .. } = waiter;
+        let mut holder =
+            Deadline { state, process_has_ended, ..Deadline::new(waiter.at, token, waiter.span_ms) };
         let mut at = waiter.at;
         injected!(GrantShortensDeadline => at -= nanos(waiter.span() / 2).min(at));
 
@@ -321,7 +326,21 @@ impl LeaderExpiry {
         let deadline = self.deadlines.get(id).filter(|deadline| deadline.state == DeadlineState::Renewable);
         if let Some(&deadline) = deadline {
             let at = self.stored(now, Duration::ZERO).min(deadline.at);
-            self.reschedule(*id, Deadline { state: DeadlineState::NotRenewable, ..deadline }, at);
+            // A guard outlives its process. The local cluster ends one in this way when its heartbeats are overdue.
+            let process_has_ended = !id.is_guard();
+            self.reschedule(
+                *id,
+                Deadline { state: DeadlineState::NotRenewable, process_has_ended, ..deadline },
+                at,
+            );
+        }
+    }
+
+    /// Why this lease id expires, when its deadline has passed.
+    pub(crate) fn cause(&self, id: &LeaseId) -> ExpiryCause {
+        match self.deadlines.get(id) {
+            Some(Deadline { process_has_ended: true, .. }) => ExpiryCause::ProcessEnded,
+            _ => ExpiryCause::Silent,
         }
     }
 

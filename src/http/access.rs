@@ -356,7 +356,12 @@ mod tests {
             let certified = role.map(|role| PeerIdentity { role, name: name.clone() });
             rules.check(&method, "", headers, certified.as_ref(), false, &permissions)
         };
-        let watch = |prefix: &str| rpc::Request::Leases { prefix: prefix.to_owned(), after: None, limit: 1 };
+        let watch = |prefix: &str| rpc::Request::Leases {
+            prefix: prefix.to_owned(),
+            after: None,
+            limit: 1,
+            with_expiry: false,
+        };
         let none = HeaderMap::new();
         let by_certificate = check(Method::POST, &none, Some(Role::Client), &name).unwrap();
         let by_token = check(Method::POST, &headers(&format!("Bearer {TOKEN}")), None, &name).unwrap();

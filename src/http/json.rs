@@ -13,7 +13,7 @@ use crate::{
         Change, ChangeKind, ClusterHealth, LeaveReason, MemberReport, MemberStatus, PastEvent, PastEventKind,
         Slowdown, StatusReport,
     },
-    state_machine::{EndReason, HolderInfo, NameReport, RunInfo, WaiterInfo},
+    state_machine::{EndReason, ExpiryCause, HolderInfo, NameReport, RunInfo, WaiterInfo},
     types::{Mode, Name, SetInfo, SettingNames, floor_ms},
 };
 
@@ -125,6 +125,8 @@ pub fn lease(name: &Name, holder: &HolderInfo) -> Value {
         "token": holder.token.to_string(),
         "since": time(holder.since),
         "ttl_ms": milliseconds(holder.ttl),
+        "expires_in_ms": holder.expires_in.map(milliseconds),
+        "watchdog": holder.watchdog,
         "mode": mode,
         "permits": permits,
         "holders": holder.holders,
@@ -215,7 +217,7 @@ pub fn past_event(event: &PastEvent) -> Value {
         PastEventKind::Queued => json!({ "event": "queued" }),
         PastEventKind::Granted(token) => json!({ "event": "granted", "token": token.to_string() }),
         PastEventKind::Ended { token, reason, exit_code } => {
-            let mut json = end_reason(reason);
+            let mut json = end_reason(reason, event.cause);
             json["event"] = "ended".into();
             json["token"] = token.to_string().into();
             json["exit_code"] = (*exit_code).into();
@@ -228,7 +230,7 @@ pub fn past_event(event: &PastEvent) -> Value {
                 LeaveReason::AlreadyRan => "already_ran",
                 LeaveReason::OutOfTokens => "out_of_tokens",
             };
-            json!({ "event": "left_queue", "how": how })
+            json!({ "event": "left_queue", "how": how, "cause": event.cause.map(expiry_cause) })
         }
         PastEventKind::Revoked { by, reason } => {
             json!({ "event": "revoked", "by": by.as_str(), "reason": reason })
@@ -248,7 +250,7 @@ pub fn past_event(event: &PastEvent) -> Value {
 }
 
 /// How a lease ended.
-fn end_reason(reason: &EndReason) -> Value {
+fn end_reason(reason: &EndReason, cause: Option<ExpiryCause>) -> Value {
     let (how, by, reason) = match reason {
         EndReason::Released => ("released", None, None),
         EndReason::Cancelled => ("cancelled", None, None),
@@ -256,7 +258,15 @@ fn end_reason(reason: &EndReason) -> Value {
         EndReason::Transferred => ("transferred", None, None),
         EndReason::Revoked(revocation) => ("revoked", Some(revocation.by.as_str()), Some(&revocation.reason)),
     };
-    json!({ "how": how, "by": by, "reason": reason })
+    json!({ "how": how, "by": by, "reason": reason, "cause": cause.map(expiry_cause) })
+}
+
+/// Why a lease or a waiter has expired.
+fn expiry_cause(cause: ExpiryCause) -> &'static str {
+    match cause {
+        ExpiryCause::Silent => "silent",
+        ExpiryCause::ProcessEnded => "process_ended",
+    }
 }
 
 /// A change.
@@ -271,7 +281,7 @@ pub fn change(change: &Change) -> Value {
             "metadata": String::from_utf8_lossy(metadata),
         }),
         ChangeKind::Ended { agent, token, reason, .. } => {
-            let mut json = end_reason(reason);
+            let mut json = end_reason(reason, change.cause);
             json["event"] = "ended".into();
             json["agent"] = agent.as_str().into();
             json["token"] = token.to_string().into();
@@ -286,7 +296,9 @@ pub fn change(change: &Change) -> Value {
             "successor": successor.as_ref().map(|successor| successor.as_str()),
         }),
         ChangeKind::Queued { agent, .. } => json!({ "event": "queued", "agent": agent.as_str() }),
-        ChangeKind::LeftQueue { agent, .. } => json!({ "event": "left_queue", "agent": agent.as_str() }),
+        ChangeKind::LeftQueue { agent, .. } => {
+            json!({ "event": "left_queue", "agent": agent.as_str(), "cause": change.cause.map(expiry_cause) })
+        }
         ChangeKind::LockDelayStarted { agent, token, delay, .. } => json!({
             "event": "lock_delay_started",
             "agent": agent.as_str(),

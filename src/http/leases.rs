@@ -27,6 +27,13 @@
 //!
 //! [`ENDED_IDS_MAX`]: crate::types::limits::ENDED_IDS_MAX
 //!
+//! # Dead waiters (rule L6)
+//!
+//! The agent renews a waiter while its request is open, and again at its grant. A machine that dies closes no connection, so each
+//! of its waiters would get the name with a whole new ttl. So TCP probes the caller during a wait, and a failed connection drops
+//! the request. No dead waiter is renewed later than that, and their ttls run side by side. Behind a proxy, or in the application's
+//! own server, only that server can notice the dead machine.
+//!
 //! # Sets
 //!
 //! A set has one lease id and one deadline, so both arguments hold for all of its names. A request for any one of several
@@ -69,6 +76,7 @@ use crate::{
     lease::{CommandQueue, Requester},
     rpc::{Call, QueueStatus, RenewRejection, RenewResult, RequestError},
     state_machine::{Acquire, CommandError, FinalState, HolderInfo, LockDelayInfo, Outcome, Owner},
+    transport::HttpSocket,
     types::{
         AgentName, LeaseId, Mode, Moment, Name, NameSet, Role, limits::REQUEST_TIMEOUT_MAX, look_alike, text,
     },
@@ -226,6 +234,7 @@ pub(super) async fn acquire(
     State(shared): State<Arc<Shared>>,
     Extension(caller): Extension<HttpCaller>,
     spare: Option<Extension<SpareConnection>>,
+    socket: Option<Extension<HttpSocket>>,
     body: Body,
 ) -> Result<Response, Problem> {
     let arrived = shared.agent.clock().now();
@@ -271,6 +280,7 @@ pub(super) async fn acquire(
         late_ms: body.late_ms.0,
         needs_durable_voters: body.once_per_ms.0 > 0 && !body.accept_repeats,
         unused_lease_id: body.unused_lease_id.as_deref().map(parse_unused_lease_id).transpose()?,
+        watchdog: Some(false),
     });
     if body.retry_failed && body.once_per_ms.0 == 0 {
         return Err(Problem::invalid("`retry_failed` needs `once_per_ms`"));
@@ -281,12 +291,14 @@ pub(super) async fn acquire(
     // renewals.
     let slot = (!wait.is_zero()).then(|| shared.admit_long_request(spare.is_some()).ok()).flatten();
     let wait = if slot.is_some() { wait } else { Duration::ZERO };
+    let mut keepalive = None;
     loop {
         let renewed = shared.renew_lease(node, id).await.map_err(Problem::after_an_effect)?;
         let remaining = wait.saturating_sub(node.clock().now().since(arrived));
         if remaining.is_zero() || matches!(renewed, RenewedLease::Held { .. }) {
             return Ok(renewed.into_response(node, arrived));
         }
+        keepalive = keepalive.or_else(|| socket.as_deref().map(HttpSocket::start_keepalive));
         let timeout = remaining.min(ttl / RENEWALS_PER_TTL);
         let call = Call::await_grant(id, json::milliseconds(timeout).max(1));
         call.send(node, timeout + LEADER_TIMEOUT).await;

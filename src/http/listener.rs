@@ -22,6 +22,8 @@ use std::{
 
 use axum::{Extension, Router, http::header::CONTENT_TYPE, response::Response};
 use hyper::{
+    Request,
+    body::Incoming,
     server::conn::http1,
     service::{Service as _, service_fn},
 };
@@ -39,7 +41,7 @@ use super::{
 use crate::{
     runtime::{self, Either, Tasks, select2},
     transport::{
-        Security, accept_http,
+        HttpSocket, Security, accept_http,
         open_files::{self, Room},
     },
     types::{
@@ -230,8 +232,9 @@ async fn serve(
     connection: Arc<Connection>,
     is_spare: bool,
 ) -> Result<(), String> {
+    let socket = HttpSocket::new(stream);
     let accepted =
-        runtime::timeout(HTTP_READ_TIMEOUT, accept_http(security, stream, permits_plaintext)).await;
+        runtime::timeout(HTTP_READ_TIMEOUT, accept_http(security, socket.clone(), permits_plaintext)).await;
     let (stream, certificate) = accepted.map_err(|_| "the TLS handshake took too long")??;
     let mut rights = Rights::of_role(Role::Reader);
     if let Some(identity) = certificate.identity() {
@@ -242,8 +245,9 @@ async fn serve(
         router = router.layer(Extension(SpareConnection));
     }
     let router = TowerToHyperService::new(router);
-    let service = service_fn(move |request| {
+    let service = service_fn(move |mut request: Request<Incoming>| {
         connection.set_busy();
+        request.extensions_mut().insert(socket.clone());
         let (connection, answer) = (connection.clone(), router.call(request));
         async move {
             let answer = answer.await;

@@ -18,7 +18,6 @@ use crate::{
     admission::{Class, Tenant, Ticket},
     rpc::{Call, ClusterHistory, Filter, Request, RequestError},
     runtime::clock,
-    state_machine::HolderInfo,
     transport::open_files::{self, Room},
     types::{
         Name, Token,
@@ -106,7 +105,8 @@ pub(super) async fn holder(
     query: Result<Query<HolderQuery>, QueryRejection>,
 ) -> Result<Json<Value>, Problem> {
     let Query(query) = query.map_err(Problem::invalid)?;
-    caller.check(&Request::NameReport { name: Name::new(&query.name).map_err(Problem::invalid)? })?;
+    let name = Name::new(&query.name).map_err(Problem::invalid)?;
+    caller.check(&Request::NameReport { name, with_expiry: false })?;
     let _work = shared.admit_work(Class::Query, LIST_COST).await?;
     let mut report = shared.agent.inspect(&query.name).await?;
     report.holders.truncate(count_fitting(report.holders.iter().map(|holder| &holder.metadata)));
@@ -134,7 +134,8 @@ pub(super) async fn is_current(
     query: Result<Query<TokenQuery>, QueryRejection>,
 ) -> Result<impl IntoResponse, Problem> {
     let Query(query) = query.map_err(Problem::invalid)?;
-    caller.check(&Request::NameReport { name: Name::new(&query.name).map_err(Problem::invalid)? })?;
+    let name = Name::new(&query.name).map_err(Problem::invalid)?;
+    caller.check(&Request::NameReport { name, with_expiry: false })?;
     let token = query.token.parse().map(Token::new).map_err(|_| {
         Problem::invalid("`token` must be a fencing token: a decimal number of at most 64 bits")
     })?;
@@ -158,7 +159,12 @@ pub(super) struct ListQuery {
 impl ListQuery {
     /// Checks the query and the caller's permission. Returns the name and the number after which the page begins.
     fn check(&self, caller: &HttpCaller) -> Result<Option<(Name, u64)>, Problem> {
-        caller.check(&Request::Leases { prefix: self.prefix.clone(), after: None, limit: 0 })?;
+        caller.check(&Request::Leases {
+            prefix: self.prefix.clone(),
+            after: None,
+            limit: 0,
+            with_expiry: false,
+        })?;
         if self.limit == Some(0) {
             return Err(Problem::invalid("`limit` must be at least 1"));
         }
@@ -175,24 +181,15 @@ pub(super) async fn leases(
 ) -> Result<Json<Value>, Problem> {
     let Query(query) = query.map_err(Problem::invalid)?;
     let after = query.check(&caller)?;
-    let work = shared.admit_work(Class::Query, LIST_COST).await?;
+    let _work = shared.admit_work(Class::Query, LIST_COST).await?;
     let after = after.as_ref().map(|(name, token)| (name, Token::new(*token)));
     let (mut leases, more) = shared.agent.leases(&query.prefix, after, page_size(query.limit)).await?;
     let fitting = count_fitting(leases.iter().map(|(_, holder)| &holder.metadata));
     let has_more = more || fitting < leases.len();
     leases.truncate(fitting);
-    // Other reads must not wait for this round trip.
-    drop(work);
-    let time_left = shared.agent.time_left(&leases).await;
-    let _work = shared.admit_work(Class::Query, LIST_COST).await?;
-    let with_time_left = |(name, holder): &(Name, HolderInfo)| {
-        let mut lease = json::lease(name, holder);
-        lease["expires_in_ms"] = time_left.get(&holder.token).copied().map(json::milliseconds).into();
-        lease
-    };
     let last = leases.last().filter(|_| has_more);
     Ok(Json(json!({
-        "leases": leases.iter().map(with_time_left).collect::<Value>(),
+        "leases": leases.iter().map(|(name, holder)| json::lease(name, holder)).collect::<Value>(),
         "next": last.map(|(name, holder)| format!("{}:{name}", holder.token)),
     })))
 }

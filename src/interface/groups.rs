@@ -27,7 +27,7 @@ pub mod events {
         client::PastEvents,
         lease::Watch,
         rpc::{Change, ChangeKind, LeaveReason, PastEvent, PastEventKind},
-        state_machine::EndReason,
+        state_machine::{EndReason, ExpiryCause},
     };
 }
 

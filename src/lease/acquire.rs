@@ -80,6 +80,7 @@ pub struct LeaseRequest {
     is_guard: bool,
     has_watchdog: bool,
     ends_with_process: bool,
+    pub(super) has_external_watchdog: bool,
     yield_to: Option<Waiters>,
     mode: Mode,
     lock_delay: Duration,
@@ -103,6 +104,7 @@ impl LeaseRequest {
             is_guard: false,
             has_watchdog: false,
             ends_with_process: false,
+            has_external_watchdog: false,
             yield_to: None,
             mode: Mode::Exclusive,
             lock_delay: Duration::ZERO,
@@ -517,6 +519,7 @@ impl LeaseRequest {
                 metadata: self.metadata,
                 mode: self.mode,
                 lock_delay_ms,
+                watchdog: (!self.is_guard).then_some(self.has_watchdog || self.has_external_watchdog),
             },
             job: JobOptions {
                 period_ms: self.period.map_or(0, ceil_ms),

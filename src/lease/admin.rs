@@ -20,12 +20,18 @@ use crate::{
 };
 
 impl ClusterHandle {
-    /// The holders, the queue and the lock delay of a name. Linearizable. Cancel-safe.
+    /// The holders, the queue and the lock delay of a name, and when each lease [expires](HolderInfo::expires_in). Linearizable.
+    /// Cancel-safe.
     ///
     /// # Errors
     /// [`ReadError`] if the cluster didn't answer within 10 s.
     pub async fn inspect(&self, name: &str) -> Result<NameReport, ReadError> {
-        Ok(self.read(Call::name_report(Name::new(name)?)).await?)
+        Ok(self.read(Call::name_report(Name::new(name)?, true)).await?)
+    }
+
+    /// [`inspect`](Self::inspect) without the times of expiry, which take a round trip to the leader.
+    pub(super) async fn inspect_without_expiry(&self, name: &str) -> Result<NameReport, ReadError> {
+        Ok(self.read(Call::name_report(Name::new(name)?, false)).await?)
     }
 
     /// Revokes every lease that covers the name, with all of its other names. Returns the revoked holders; empty if the name
@@ -35,7 +41,7 @@ impl ClusterHandle {
     /// holder releases or drops the lease, or until it expires. A client, and an agent whose
     /// acquire has not returned yet, may learn of the revocation only from the next renewal.
     ///
-    /// **A holder with a watchdog is killed,** unless it gives the lease up in time.
+    /// **A holder with a watchdog is killed,** unless it gives the lease up in time. [`HolderInfo::watchdog`] shows it before.
     ///
     /// Not cancel-safe: after dropping the future, the leases may be revoked or not. Calling it again is harmless.
     ///
@@ -78,7 +84,7 @@ impl ClusterHandle {
             if reason.len() > REASON_BYTES_MAX || reason.chars().any(char::is_control) {
                 return Err(RevokeError::Reason { bytes: reason.len() });
             }
-            let report = self.inspect(name).await?;
+            let report = self.inspect_without_expiry(name).await?;
             if let Some(to) = &successor {
                 if report.holders.iter().any(|holder| holder.set.is_some()) {
                     return Err(RevokeError::Refused {
@@ -177,7 +183,7 @@ impl ClusterHandle {
         let mut all: Vec<HolderInfo> = Vec::new();
         loop {
             let after = all.last().map(|holder| (name, holder.token));
-            let (page, more) = self.leases(name.as_str(), after, PAGE_MAX).await?;
+            let (page, more) = self.leases_page(name.as_str(), after, PAGE_MAX, false).await?;
             // Leases are sorted by name, and the name itself is the first one with this prefix.
             let page_len = page.len();
             let holders: Vec<_> = page.into_iter().take_while(|(other, _)| other == name).collect();

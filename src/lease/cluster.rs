@@ -205,6 +205,8 @@ impl ClusterHandle {
     /// The holder of the name, or `None` if it is free; of a shared name, the holder with the oldest lease. A lease on a
     /// subtree above the name holds it, too. Linearizable. Cancel-safe.
     ///
+    /// [`inspect`](Self::inspect) also tells when the lease expires.
+    ///
     /// # Errors
     /// [`ReadError`] if the cluster didn't answer within 10 s.
     pub async fn holder(&self, name: &str) -> Result<Option<HolderInfo>, ReadError> {
@@ -225,10 +227,21 @@ impl ClusterHandle {
         after: Option<(&Name, Token)>,
         limit: usize,
     ) -> Result<(Vec<(Name, HolderInfo)>, bool), ReadError> {
+        self.leases_page(prefix, after, limit, true).await
+    }
+
+    /// [`leases`](Self::leases), with or without the times of expiry, which take a round trip to the leader.
+    pub(super) async fn leases_page(
+        &self,
+        prefix: &str,
+        after: Option<(&Name, Token)>,
+        limit: usize,
+        with_expiry: bool,
+    ) -> Result<(Vec<(Name, HolderInfo)>, bool), ReadError> {
         Filter::prefix(prefix)?;
         let after = after.map(|(name, token)| (name.clone(), token));
         let limit = u32::try_from(limit).unwrap_or(u32::MAX);
-        Ok(self.read(Call::leases(prefix.to_owned(), after, limit)).await?)
+        Ok(self.read(Call::leases(prefix.to_owned(), after, limit, with_expiry)).await?)
     }
 
     /// The same as [`leases`](Self::leases) for waiters, in the order of names and of [`WaiterInfo::queued_at`].
@@ -259,13 +272,14 @@ impl ClusterHandle {
     /// # Errors
     /// [`ReadError`] if the cluster didn't answer within 10 s.
     pub async fn is_current(&self, name: &str, token: Token) -> Result<bool, ReadError> {
-        let report = self.inspect(name).await?;
+        let report = self.inspect_without_expiry(name).await?;
         let is_it = |holder: &HolderInfo| holder.token == token && !holder.revoked;
         match report.holders.last() {
             // A report has room for only some of many holders.
             Some(last) if last.token < token && report.holder_count > report.holders.len() as u64 => {
-                let (next, _) =
-                    self.leases(name, Some((&report.name, Token::new(token.get() - 1))), 1).await?;
+                let (next, _) = self
+                    .leases_page(name, Some((&report.name, Token::new(token.get() - 1))), 1, false)
+                    .await?;
                 Ok(next.iter().any(|(other, holder)| *other == report.name && is_it(holder)))
             }
             _ => Ok(report.holders.iter().any(is_it)),

@@ -79,3 +79,12 @@ impl super::ClusterHandle {
         self.context.renewer.is_recalling()
     }
 }
+
+impl super::LeaseRequest {
+    /// Shows the lease as one with a watchdog, and arms none. It is for `leasehold run`, which has its own.
+    #[doc(hidden)]
+    pub fn external_watchdog(mut self) -> Self {
+        self.has_external_watchdog = true;
+        self
+    }
+}

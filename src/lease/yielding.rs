@@ -233,7 +233,7 @@ async fn read_queue(
     after: Option<u64>,
 ) -> Result<(Vec<WaiterInfo>, bool), ReadError> {
     // The report comes first, because the permission for the name is enough for it.
-    let mut waiters = cluster.inspect(name.as_str()).await?.waiters;
+    let mut waiters = cluster.inspect_without_expiry(name.as_str()).await?.waiters;
     let is_long = waiters.len() > PAGE_LEN;
     waiters.truncate(PAGE_LEN);
     waiters.retain(|waiter| Some(waiter.queued_at) > after);

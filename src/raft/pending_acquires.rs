@@ -153,7 +153,7 @@ mod tests {
             [4, 1, 1]
         );
         let ended = table.expiry_targets().map(|(id, live)| (id, live.token)).collect();
-        assert_eq!(apply(&mut table, Command::Expire { term: 1, targets: ended }), [0, 0, 0]);
+        assert_eq!(apply(&mut table, Command::Expire { term: 1, targets: ended, causes: vec![] }), [0, 0, 0]);
     }
 
     #[test]

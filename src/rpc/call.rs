@@ -131,7 +131,6 @@ impl Call<()> {
         Self::without_reply(Request::ExpireNow { leases })
     }
 
-    #[cfg(feature = "http")]
     pub(crate) fn time_left(leases: Vec<LeaseId>) -> Call<Vec<Option<std::time::Duration>>> {
         call!(Request::TimeLeft { leases }, Response::TimeLeft(times) => times)
     }
@@ -140,16 +139,17 @@ impl Call<()> {
         call!(Request::Holder { name }, Response::Holder(holder) => holder)
     }
 
-    pub(crate) fn name_report(name: Name) -> Call<NameReport> {
-        call!(Request::NameReport { name }, Response::NameReport(report) => *report)
+    pub(crate) fn name_report(name: Name, with_expiry: bool) -> Call<NameReport> {
+        call!(Request::NameReport { name, with_expiry }, Response::NameReport(report) => *report)
     }
 
     pub(crate) fn leases(
         prefix: String,
         after: Option<(Name, Token)>,
         limit: u32,
+        with_expiry: bool,
     ) -> Call<Page<(Name, HolderInfo)>> {
-        call!(Request::Leases { prefix, after, limit }, Response::Leases { leases, more } => (leases, more))
+        call!(Request::Leases { prefix, after, limit, with_expiry }, Response::Leases { leases, more } => (leases, more))
     }
 
     pub(crate) fn waiters(

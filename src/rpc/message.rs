@@ -14,8 +14,8 @@ use crate::{
         RequestError, StatusReport,
     },
     state_machine::{
-        Acquire, Command, FinalState, HolderInfo, LeaseIdState, LeaseTable, NameReport, Outcome, Revocation,
-        SETS_VERSION, TransferTo, WaiterInfo,
+        Acquire, Command, DIAGNOSIS_VERSION, FinalState, HolderInfo, LeaseIdState, LeaseTable, NameReport,
+        Outcome, Revocation, SETS_VERSION, TransferTo, WaiterInfo,
     },
     transport::Method,
     types::{
@@ -85,6 +85,9 @@ pub(crate) enum Request {
         after: Option<(Name, Token)>,
         /// The maximum number of leases.
         limit: u32,
+        /// Whether the agent also asks the leader for [`HolderInfo::expires_in`].
+        #[serde(with = "Since::<DIAGNOSIS_VERSION>")]
+        with_expiry: bool,
     },
     /// Asks an agent for its status.
     Status,
@@ -117,7 +120,12 @@ pub(crate) enum Request {
         successor: Option<AgentName>,
     },
     /// Asks for the holders and waiters of a name. Linearizable.
-    NameReport { name: Name },
+    NameReport {
+        name: Name,
+        /// Whether the agent also asks the leader for [`HolderInfo::expires_in`].
+        #[serde(with = "Since::<DIAGNOSIS_VERSION>")]
+        with_expiry: bool,
+    },
     /// Adds the sender as a member, or updates its address after a restart. Needs the role `member`.
     Join {
         node: NodeId,

@@ -7,7 +7,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     codec::{self, Since},
-    state_machine::{Acquire, EndReason, Event, FinalState, Revocation, SETS_VERSION, time_of, unix_ms},
+    state_machine::{
+        Acquire, DIAGNOSIS_VERSION, EndReason, Event, ExpiryCause, FinalState, Revocation, SETS_VERSION,
+        time_of, unix_ms,
+    },
     types::{AgentName, Name, SetInfo, Token, limits::REASON_BYTES_MAX, sort_by_key},
 };
 
@@ -31,6 +34,10 @@ pub struct PastEvent {
     /// Present if the lease or the request has a subtree or several names. Each of them has an event of its own.
     #[serde(with = "Since::<SETS_VERSION>")]
     pub set: Option<SetInfo>,
+    /// Why the lease or the waiter has expired, also after a revocation. `None` for everything else, and if release 0.1.8 was
+    /// involved, which doesn't tell.
+    #[serde(with = "Since::<DIAGNOSIS_VERSION>")]
+    pub cause: Option<ExpiryCause>,
 }
 
 /// The kind of a [`PastEvent`].
@@ -75,7 +82,7 @@ pub enum PastEventKind {
 pub enum LeaveReason {
     /// It gave up, for example because its timeout was over, or because it got another one of several names.
     GaveUp,
-    /// It sent no renewals, for example because it died.
+    /// It sent no renewals, or its process had ended. [`ExpiryCause`] tells the two apart.
     Expired,
     /// The job runs once per period, and another host ran it.
     AlreadyRan,
@@ -135,12 +142,21 @@ impl PastEvent {
         event.names().filter_map(move |(name, set)| {
             let (agent, kind) = PastEventKind::new(event, set.as_ref())?;
             let (time, name, agent) = (time_of(wall_unix_ms), name.clone(), agent.clone());
-            Some(Self { time, index: Some(index), seen_by: None, name, agent, kind, set })
+            Some(Self {
+                time,
+                index: Some(index),
+                seen_by: None,
+                name,
+                agent,
+                kind,
+                set,
+                cause: event.cause(),
+            })
         })
     }
 
-    /// Appends the encoding of the one event that [`of_event`](Self::of_event) makes of an event without a set, and copies no name for
-    /// that. Returns its [size](Self::size), or `None` if there is no such event.
+    /// Appends the encoding of the one event that [`of_event`](Self::of_event) makes of an event without a set and a cause, and copies no
+    /// name for that. Returns its [size](Self::size), or `None` if there is no such event.
     pub(crate) fn encode_plain(
         index: u64,
         time: DateTime<Utc>,
@@ -202,6 +218,7 @@ impl PastEvent {
             agent: acquire.owner.agent.clone(),
             kind: PastEventKind::NotAcquired(reason),
             set: acquire.set.as_ref().and_then(|set| set.info_at(name)),
+            cause: None,
         }
     }
 
@@ -222,12 +239,18 @@ impl fmt::Display for PastEvent {
             PastEventKind::Granted(token) => write!(f, "{agent} got it, with token {token}"),
             PastEventKind::Ended { reason, exit_code, .. } => {
                 write!(f, "the lease of {agent} ended: {reason}")?;
+                match (reason, self.cause) {
+                    (_, None) => {}
+                    (EndReason::Expired, Some(cause)) => write!(f, ", because {cause}")?,
+                    (_, Some(cause)) => write!(f, ", and expired, because {cause}")?,
+                }
                 exit_code.map_or(Ok(()), |code| write!(f, ", exit code {code}"))
             }
             PastEventKind::LeftQueue(LeaveReason::GaveUp) => write!(f, "{agent} stopped waiting"),
-            PastEventKind::LeftQueue(LeaveReason::Expired) => {
-                write!(f, "{agent} was removed from the queue, because it sent no renewals")
-            }
+            PastEventKind::LeftQueue(LeaveReason::Expired) => match self.cause {
+                Some(cause) => write!(f, "{agent} was removed from the queue, because {cause}"),
+                None => write!(f, "{agent} was removed from the queue, because it sent no renewals"),
+            },
             PastEventKind::LeftQueue(LeaveReason::AlreadyRan) => {
                 write!(f, "{agent} stopped waiting, because another host has run the job")
             }

@@ -68,7 +68,7 @@ impl Request {
             Self::Acquire(acquire) => Some((LeaseUse::Acquire, LeaseScope::Name(&acquire.name))),
             Self::Revoke { name, .. } => Some((LeaseUse::Revoke, LeaseScope::Name(name))),
             Self::Holder { name }
-            | Self::NameReport { name }
+            | Self::NameReport { name, .. }
             | Self::History { filter: Filter::Name(name), .. }
             | Self::Watch { filter: Filter::Name(name), .. } => {
                 Some((LeaseUse::Read, LeaseScope::Name(name)))

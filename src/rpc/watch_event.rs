@@ -10,7 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     codec::Since,
-    state_machine::{EndReason, Event, HolderInfo, Revocation, SETS_VERSION, time_of, unix_ms},
+    state_machine::{
+        DIAGNOSIS_VERSION, EndReason, Event, ExpiryCause, HolderInfo, Revocation, SETS_VERSION, time_of,
+        unix_ms,
+    },
     types::{AgentName, Name, NameError, SetInfo, Token, is_below},
 };
 
@@ -72,6 +75,10 @@ pub struct Change {
     /// its own, with the same index.
     #[serde(with = "Since::<SETS_VERSION>")]
     pub set: Option<SetInfo>,
+    /// Why the lease or the waiter has expired, also after a revocation. `None` for everything else, and if release 0.1.8 was
+    /// involved, which doesn't tell.
+    #[serde(with = "Since::<DIAGNOSIS_VERSION>")]
+    pub cause: Option<ExpiryCause>,
 }
 
 /// The kind of a [`Change`].
@@ -221,7 +228,7 @@ impl Change {
     ) -> impl Iterator<Item = Self> + 'a {
         event.names().filter_map(move |(name, set)| {
             let kind = ChangeKind::new(filter.reported_name(name, set.as_ref())?, event, set.as_ref())?;
-            Some(Self { index, time: time_of(wall_unix_ms), kind, set })
+            Some(Self { index, time: time_of(wall_unix_ms), kind, set, cause: event.cause() })
         })
     }
 

@@ -152,6 +152,7 @@ impl LeaseTable {
             tick_unix_ms: self.tick_of(now_unix_ms, acquire),
             program: acquire.program.clone(),
             is_any: acquire.set.as_ref().is_some_and(NameSet::is_any),
+            watchdog: acquire.watchdog,
         }
     }
 

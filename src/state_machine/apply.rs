@@ -80,7 +80,7 @@ impl LeaseTable {
                 self.release(ctx, *lease_id, EndReason::Released, *exit_code)
             }
             Command::Cancel { lease_id } => self.release(ctx, *lease_id, EndReason::Cancelled, None),
-            Command::Expire { term, targets } => self.expire(ctx, *term, targets),
+            Command::Expire { term, targets, causes } => self.expire(ctx, *term, targets, causes),
             Command::Transfer { lease_id, to, attempt } => self.transfer(ctx, *lease_id, to, *attempt),
             Command::Revoke { name, token, by, reason, successor } => {
                 let revocation =
@@ -307,7 +307,16 @@ impl LeaseTable {
         self.by_ttl.remove(lease.ttl_ms, lease_id);
         self.locations.remove(&lease_id);
         self.tombstones.insert(ctx.index, lease_id, reason.final_state());
-        ctx.events.push(Event::Ended { name: name.clone(), lease_id, token, owner, reason, exit_code, set });
+        ctx.events.push(Event::Ended {
+            name: name.clone(),
+            lease_id,
+            token,
+            owner,
+            reason,
+            exit_code,
+            set,
+            cause: None,
+        });
     }
 }
 

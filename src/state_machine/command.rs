@@ -23,7 +23,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Event, SETS_VERSION,
+    Event, ExpiryCause, SETS_VERSION,
     runs::{EXACT_RUNS_VERSION, TICKS_VERSION},
 };
 #[cfg(feature = "test-support")]
@@ -35,6 +35,8 @@ use crate::{
 
 /// The format version from which a log entry can have several commands, failures have causes, and retries have their own tombstones.
 pub(crate) const BATCHES_VERSION: u8 = 5;
+/// The format version from which an expiry has a cause, and a lease shows its watchdog and when it expires.
+pub(crate) const DIAGNOSIS_VERSION: u8 = 6;
 
 /// A command with its time. It has its own index, also if it shares a Raft log entry with others (`src/raft/proposal.rs`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,7 +54,7 @@ impl Entry {
             Command::Acquire(acquire) if acquire.set.is_none() => {
                 let texts = acquire.name.as_str().len() + acquire.owner.agent.as_str().len();
                 let unused_id = if acquire.unused_lease_id.is_some() { 20 } else { 0 };
-                114 + texts + unused_id + acquire.extra_bytes()
+                116 + texts + unused_id + acquire.extra_bytes()
             }
             Command::Release { .. } | Command::Cancel { .. } => 40,
             _ => ENTRY_BYTES_MAX,
@@ -76,7 +78,7 @@ impl fmt::Display for Entry {
             Command::Acquire(acquire) => write!(f, "acquire {} as {}", acquire.name, acquire.lease_id),
             Command::Release { lease_id, .. } => write!(f, "release {lease_id}"),
             Command::Cancel { lease_id } => write!(f, "cancel {lease_id}"),
-            Command::Expire { term, targets } => write!(f, "expire {} in term {term}", targets.len()),
+            Command::Expire { term, targets, .. } => write!(f, "expire {} in term {term}", targets.len()),
             Command::Transfer { lease_id, .. } => write!(f, "transfer {lease_id}"),
             Command::Revoke { name, token, by, .. } => write!(f, "revoke {name} token {token} by {by}"),
             Command::SetMemoryBudget { bytes, .. } => write!(f, "set the memory budget to {bytes} bytes"),
@@ -114,6 +116,10 @@ pub(crate) enum Command {
         /// A lease with its token, a waiter with `None`, or a lock delay with its key. A pair that doesn't
         /// match any more has no effect.
         targets: Vec<(LeaseId, Option<Token>)>,
+        /// The cause for each target, in order. It only goes into the events. The leader [removes](Command::for_version) it
+        /// while a member doesn't know it.
+        #[serde(with = "Since::<DIAGNOSIS_VERSION>")]
+        causes: Vec<ExpiryCause>,
     },
     /// Ends a lease and grants the name to a waiter that the holder chose. The holder has already stopped
     /// using the lease.
@@ -156,23 +162,27 @@ pub(crate) enum Command {
 impl Command {
     /// The command without the fields that are newer than the format version of the cluster, so that every member can
     /// read its log entry.
-    pub(crate) fn for_version(mut self, version: impl FnOnce() -> u8) -> Self {
-        let Self::Acquire(acquire) = &mut self else { return self };
+    pub(crate) fn for_version(mut self, version: u8) -> Self {
+        match &mut self {
+            Self::Acquire(acquire) => {
+                // Only the leader reads it.
+                acquire.needs_durable_voters = false;
 
-        // Only the leader reads it.
-        acquire.needs_durable_voters = false;
-
-        if acquire.late_ms > 0 || acquire.program.is_some() || acquire.unused_lease_id.is_some() {
-            let version = version();
-            if version < TICKS_VERSION {
-                acquire.late_ms = 0;
+                if version < TICKS_VERSION {
+                    acquire.late_ms = 0;
+                }
+                if version < SETS_VERSION {
+                    acquire.program = None;
+                }
+                if version < EXACT_RUNS_VERSION {
+                    acquire.unused_lease_id = None;
+                }
+                if version < DIAGNOSIS_VERSION {
+                    acquire.watchdog = None;
+                }
             }
-            if version < SETS_VERSION {
-                acquire.program = None;
-            }
-            if version < EXACT_RUNS_VERSION {
-                acquire.unused_lease_id = None;
-            }
+            Self::Expire { causes, .. } if version < DIAGNOSIS_VERSION => causes.clear(),
+            _ => {}
         }
         self
     }
@@ -226,6 +236,10 @@ pub(crate) struct Acquire {
     /// leader [removes](Command::for_version) it while a member doesn't know it.
     #[serde(with = "Since::<EXACT_RUNS_VERSION>")]
     pub unused_lease_id: Option<LeaseId>,
+    /// Whether the holder has a watchdog, if that is known. Only for display. The leader [removes](Command::for_version) it
+    /// while a member doesn't know it.
+    #[serde(with = "Since::<DIAGNOSIS_VERSION>")]
+    pub watchdog: Option<bool>,
 }
 
 impl Acquire {
@@ -311,6 +325,7 @@ mod tests {
             program: Some(agent),
             needs_durable_voters: true,
             unused_lease_id: Some(lease_id),
+            watchdog: Some(true),
         };
         for command in [Command::Acquire(acquire), Command::Release { lease_id, exit_code: Some(i32::MIN) }] {
             let entry = Entry { wall_unix_ms: u64::MAX, command };

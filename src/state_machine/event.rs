@@ -47,9 +47,17 @@ pub(crate) enum Event {
         /// The result of a job that runs once per period.
         exit_code: Option<i32>,
         set: Option<NameSet>,
+        cause: Option<ExpiryCause>,
     },
     /// A waiter left the queue without a grant.
-    LeftQueue { name: Name, lease_id: LeaseId, owner: Owner, reason: FinalState, set: Option<NameSet> },
+    LeftQueue {
+        name: Name,
+        lease_id: LeaseId,
+        owner: Owner,
+        reason: FinalState,
+        set: Option<NameSet>,
+        cause: Option<ExpiryCause>,
+    },
     /// A lease expired, and its lock delay started. The leader starts a deadline for it.
     LockDelayStarted {
         name: Name,
@@ -104,6 +112,14 @@ impl Event {
         }
     }
 
+    /// Why its lease or waiter has expired, if the log says that.
+    pub(crate) fn cause(&self) -> Option<ExpiryCause> {
+        match self {
+            Self::Ended { cause, .. } | Self::LeftQueue { cause, .. } => *cause,
+            _ => None,
+        }
+    }
+
     /// Each name and root that changed, with what a report says of the set there.
     pub(crate) fn names(&self) -> impl Iterator<Item = (&Name, Option<SetInfo>)> {
         let plain = self.name().filter(|_| self.set().is_none()).map(|name| (name, None));
@@ -141,7 +157,7 @@ pub enum EndReason {
     Released,
     /// The acquisition was cancelled after the lease had been granted.
     Cancelled,
-    /// It was not renewed in time.
+    /// It was not renewed in time, or its process had ended. [`ExpiryCause`] tells the two apart.
     Expired,
     /// The holder transferred it to a waiter.
     Transferred,
@@ -150,6 +166,11 @@ pub enum EndReason {
 }
 
 impl EndReason {
+    /// Whether the lease was taken from its holder.
+    pub(crate) fn is_loss(&self) -> bool {
+        matches!(self, Self::Expired | Self::Revoked(_))
+    }
+
     /// The part that the table remembers. It has a bounded size, so names and texts are left out.
     pub(crate) fn final_state(&self) -> FinalState {
         match self {
@@ -171,6 +192,28 @@ impl fmt::Display for EndReason {
             Self::Transferred => f.pad("transferred"),
             Self::Revoked(Revocation { by, reason, .. }) => write!(f, "revoked by {by} ({reason})"),
         }
+    }
+}
+
+/// Why a lease or a waiter has expired. [`PastEvent`](crate::events::PastEvent) and [`Change`](crate::Change) have it.
+///
+/// Encoded by position: append variants, never move or remove one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum ExpiryCause {
+    /// Neither a renewal nor a release arrived for a whole ttl. The process may have been dead, paused or cut off.
+    Silent,
+    /// A free file lock proved that its process had ended, so the cluster didn't wait for the ttl.
+    ProcessEnded,
+}
+
+/// A clause about the holder or waiter.
+impl fmt::Display for ExpiryCause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Silent => "it fell silent",
+            Self::ProcessEnded => "its process had ended",
+        })
     }
 }
 

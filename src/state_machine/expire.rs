@@ -10,8 +10,9 @@ use std::{
 };
 
 use super::{
-    EndReason, Event, FinalState, LeaseLocation, LeaseRecord, LeaseTable, LockDelay, Outcome, TransferTo,
-    apply::ApplyContext, memory_budget::entry_memory, outcome::CommandError, queue::Ticket, sets::Freed,
+    EndReason, Event, ExpiryCause, FinalState, LeaseLocation, LeaseRecord, LeaseTable, LockDelay, Outcome,
+    TransferTo, apply::ApplyContext, memory_budget::entry_memory, outcome::CommandError, queue::Ticket,
+    sets::Freed,
 };
 use crate::{
     runtime::injected_bug::injected,
@@ -24,6 +25,7 @@ impl LeaseTable {
         ctx: &mut ApplyContext<'_>,
         term: u64,
         targets: &[(LeaseId, Option<Token>)],
+        causes: &[ExpiryCause],
     ) -> Outcome {
         injected!(ExpiryInAnyTerm => let term = ctx.term);
         if term != ctx.term {
@@ -32,7 +34,7 @@ impl LeaseTable {
         if targets.len() > EXPIRE_MAX {
             return Outcome::Refused(CommandError::ExpireTooLong { count: targets.len() as u64 });
         }
-        let mut count = 0;
+        let (mut count, first_event) = (0, ctx.events.len());
         // Everything ends before anything is granted. Otherwise a lease could go to a waiter that the same
         // entry expires. This map has each affected name, and the waiter that gets it first if one was
         // chosen.
@@ -74,6 +76,7 @@ impl LeaseTable {
             *entry = chosen.or(*entry);
             count += 1;
         }
+        add_causes(&mut ctx.events[first_event..], targets, causes);
         self.grant_after_expiry(ctx, affected, sets);
         Outcome::Expired { count }
     }
@@ -139,5 +142,17 @@ impl LeaseTable {
         self.lock_delays.remove(&lock_delay.lease_id);
         ctx.events.push(Event::LockDelayEnded { name: name.clone(), lease_id: lock_delay.lease_id });
         state.queue.find(&TransferTo::Agent(lock_delay.revocation?.successor?))
+    }
+}
+
+/// Writes the cause of each target into the event of its end.
+fn add_causes(events: &mut [Event], targets: &[(LeaseId, Option<Token>)], causes: &[ExpiryCause]) {
+    let causes: BTreeMap<_, _> = targets.iter().map(|(id, _)| id).zip(causes).collect();
+    for event in events {
+        if let Event::Ended { lease_id, cause, .. }
+        | Event::LeftQueue { lease_id, cause, reason: FinalState::Expired, .. } = event
+        {
+            *cause = causes.get(&*lease_id).map(|cause| **cause);
+        }
     }
 }

@@ -280,6 +280,7 @@ mod tests {
                     late_ms: 0,
                     needs_durable_voters: false,
                     unused_lease_id: None,
+                    watchdog: None,
                     set: None,
                     program: None,
                 }));

@@ -114,12 +114,12 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::rare_options::RareOptions;
 pub use self::{
     command::TransferTo,
-    event::{EndReason, Revocation},
+    event::{EndReason, ExpiryCause, Revocation},
     name_report::{HolderInfo, LockDelayInfo, NameReport, RunInfo, WaiterInfo},
     outcome::NewHolder,
 };
 pub(crate) use self::{
-    command::{Acquire, BATCHES_VERSION, Command, Entry, Owner},
+    command::{Acquire, BATCHES_VERSION, Command, DIAGNOSIS_VERSION, Entry, Owner},
     event::Event,
     invariants::Violation,
     listings::LeaseView,

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
 
-use super::{LeaseTable, LeaseView, LockDelay, SETS_VERSION, listings::WaiterView};
+use super::{DIAGNOSIS_VERSION, LeaseTable, LeaseView, LockDelay, SETS_VERSION, listings::WaiterView};
 use crate::{
     codec::Since,
     types::{AgentName, Diagnostic, Mode, Name, NodeId, SetInfo, Token, limits::PAGE_MAX},
@@ -17,7 +17,7 @@ use crate::{
 pub(crate) const WAITER_METADATA_BYTES_MAX: usize = 1024 * 1024;
 
 /// The holder of a name.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct HolderInfo {
     /// The name of the agent or client.
@@ -52,6 +52,45 @@ pub struct HolderInfo {
     /// itself is in the way. Then all other fields describe a lease that it waits for, without its metadata.
     #[serde(with = "Since::<SETS_VERSION>")]
     pub waiter_ahead: Option<AgentName>,
+    /// Whether the holder has a [watchdog](crate::LeaseRequest::watchdog), so that a revocation can kill it. `None` if that is
+    /// unknown: for a [`LeaseGuard`](crate::write_leases::LeaseGuard), and if release 0.1.8 was involved.
+    #[serde(with = "Since::<DIAGNOSIS_VERSION>")]
+    pub watchdog: Option<bool>,
+    /// The time until the leader expires the lease, unless it is renewed. Less than half of the ttl means that a holder with the
+    /// usual renewals has missed one. For display only: the holder stops earlier, and a new leader starts to count again.
+    ///
+    /// Only [`inspect`](crate::ClusterHandle::inspect) and [`leases`](crate::ClusterHandle::leases) ask the leader for it. It is also
+    /// `None` if the leader didn't answer, and from an agent of release 0.1.8. `==` ignores it.
+    #[serde(with = "Since::<DIAGNOSIS_VERSION>")]
+    pub expires_in: Option<Duration>,
+}
+
+/// Two reports on an unchanged lease are equal, although time has passed between them.
+impl PartialEq for HolderInfo {
+    fn eq(&self, other: &Self) -> bool {
+        let Self {
+            agent,
+            node,
+            token,
+            since,
+            ttl,
+            metadata,
+            revoked,
+            waiters,
+            mode,
+            holders,
+            age,
+            set,
+            waiter_ahead,
+            watchdog,
+            expires_in: _,
+        } = self;
+        (agent, node, token, since, ttl)
+            == (&other.agent, &other.node, &other.token, &other.since, &other.ttl)
+            && (metadata, mode, set, watchdog) == (&other.metadata, &other.mode, &other.set, &other.watchdog)
+            && (revoked, waiters, holders) == (&other.revoked, &other.waiters, &other.holders)
+            && (age, waiter_ahead) == (&other.age, &other.waiter_ahead)
+    }
 }
 
 impl HolderInfo {
@@ -71,6 +110,8 @@ impl HolderInfo {
             age: Duration::ZERO,
             set: view.set.clone(),
             waiter_ahead: None,
+            watchdog: lease.options.watchdog,
+            expires_in: None,
         }
     }
 }

@@ -278,6 +278,6 @@ impl LeaseTable {
         self.by_ttl.remove(waiter.ttl_ms, lease_id);
         self.locations.remove(&lease_id);
         self.tombstones.insert(ctx.index, lease_id, reason);
-        ctx.events.push(Event::LeftQueue { name: name.clone(), lease_id, owner, reason, set });
+        ctx.events.push(Event::LeftQueue { name: name.clone(), lease_id, owner, reason, set, cause: None });
     }
 }

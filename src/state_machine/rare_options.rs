@@ -1,10 +1,13 @@
 //! The options that few leases have. Without them, they take only one word of memory.
 
-use std::ops::Deref;
+use std::{
+    ops::Deref,
+    sync::{Arc, LazyLock},
+};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{SETS_VERSION, runs::TICKS_VERSION};
+use super::{DIAGNOSIS_VERSION, SETS_VERSION, runs::TICKS_VERSION};
 use crate::{codec::Since, types::AgentName};
 
 /// See the fields of [`Acquire`](super::Acquire) with the same names.
@@ -21,6 +24,8 @@ pub(crate) struct RareOptions {
     /// Whether it has asked for any one of several names. Then its answers say which one it has.
     #[serde(with = "Since::<SETS_VERSION>")]
     pub is_any: bool,
+    #[serde(with = "Since::<DIAGNOSIS_VERSION>")]
+    pub watchdog: Option<bool>,
 }
 
 impl RareOptions {
@@ -30,29 +35,40 @@ impl RareOptions {
     }
 }
 
-/// Dereferences to the options, and is encoded like them.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct BoxedOptions(Option<Box<RareOptions>>);
+/// Dereferences to the options, and is encoded like them. `None` stands for [`USUAL`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct BoxedOptions(Option<Arc<RareOptions>>);
+
+/// The options of most leases.
+const USUAL: &RareOptions = &RareOptions {
+    lock_delay_ms: 0,
+    period_ms: 0,
+    retry_failed: false,
+    tick_unix_ms: 0,
+    program: None,
+    is_any: false,
+    watchdog: Some(false),
+};
+
+/// All leases of a cluster can differ from the usual ones in their watchdog, as during an upgrade. So they share these values.
+static SHARED: LazyLock<[Arc<RareOptions>; 2]> =
+    LazyLock::new(|| [None, Some(true)].map(|watchdog| Arc::new(RareOptions { watchdog, ..USUAL.clone() })));
 
 impl Deref for BoxedOptions {
     type Target = RareOptions;
 
     fn deref(&self) -> &RareOptions {
-        const DEFAULT: &RareOptions = &RareOptions {
-            lock_delay_ms: 0,
-            period_ms: 0,
-            retry_failed: false,
-            tick_unix_ms: 0,
-            program: None,
-            is_any: false,
-        };
-        self.0.as_deref().unwrap_or(DEFAULT)
+        self.0.as_deref().unwrap_or(USUAL)
     }
 }
 
 impl From<RareOptions> for BoxedOptions {
     fn from(options: RareOptions) -> Self {
-        Self((options != RareOptions::default()).then(|| Box::new(options)))
+        if options == *USUAL {
+            return Self(None);
+        }
+        let shared = SHARED.iter().find(|shared| ***shared == options).cloned();
+        Self(Some(shared.unwrap_or_else(|| Arc::new(options))))
     }
 }
 

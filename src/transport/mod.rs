@@ -82,7 +82,7 @@ pub(crate) use self::{
 #[cfg(feature = "http")]
 pub(crate) use self::{
     security::PeerIdentity,
-    tcp::{accept_http, limit_packet_size, listen},
+    tcp::{HttpSocket, accept_http, limit_packet_size, listen},
 };
 pub(crate) use crate::types::Role;
 use crate::{

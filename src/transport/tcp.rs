@@ -5,6 +5,8 @@ mod connection_limiter;
 mod connector;
 #[cfg(feature = "tls")]
 mod first_byte;
+#[cfg(feature = "http")]
+mod http_socket;
 mod keepalive;
 mod listener;
 mod network;
@@ -47,7 +49,9 @@ use self::{
     persistent_connection::PersistentConnection,
 };
 #[cfg(feature = "http")]
-pub(crate) use self::{listener::listen, packet_size::limit_packet_size, stream::accept_http};
+pub(crate) use self::{
+    http_socket::HttpSocket, listener::listen, packet_size::limit_packet_size, stream::accept_http,
+};
 use super::{
     ConnectionClass, Handler, HandshakeState, LocalIdentity, Method, Payload, Peer, Security, Transport,
     call::{CallProgress, check_size, complete_call},

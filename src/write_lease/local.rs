@@ -291,6 +291,8 @@ impl LocalGrant {
             age: Duration::ZERO,
             set: None,
             waiter_ahead: None,
+            watchdog: None,
+            expires_in: None,
         }
     }
 }

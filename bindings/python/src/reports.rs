@@ -1,8 +1,8 @@
 //! The library's reports as dictionaries, from which Python makes the dataclasses in `leasehold/_reports.py`.
 
 use leasehold::{
-    Change, ChangeKind, HolderInfo, Leader, MemberReport, Mode, NameReport, WaiterInfo, leases::SetInfo,
-    shards::WorkerInfo,
+    Change, ChangeKind, HolderInfo, Leader, MemberReport, Mode, NameReport, WaiterInfo, events::ExpiryCause,
+    leases::SetInfo, shards::WorkerInfo,
 };
 use pyo3::prelude::*;
 
@@ -33,6 +33,8 @@ pub(crate) struct HolderFields {
     holders: u64,
     set: Option<SetFields>,
     waiter_ahead: Option<String>,
+    watchdog: Option<bool>,
+    expires_in: Option<f64>,
 }
 
 impl From<HolderInfo> for HolderFields {
@@ -50,6 +52,8 @@ impl From<HolderInfo> for HolderFields {
             holders: info.holders,
             set: info.set.map(SetFields::from),
             waiter_ahead: info.waiter_ahead.map(|agent| agent.to_string()),
+            watchdog: info.watchdog,
+            expires_in: info.expires_in.map(|left| left.as_secs_f64()),
         }
     }
 }
@@ -174,13 +178,24 @@ pub(crate) struct ChangeFields {
     leases: Option<Vec<(String, HolderFields)>>,
     lagged: bool,
     set: Option<SetFields>,
+    cause: Option<&'static str>,
 }
 
 impl From<Change> for ChangeFields {
     fn from(change: Change) -> Self {
         let name = change.kind.name().map(ToString::to_string);
-        let fields =
-            Self { index: change.index, name, set: change.set.map(SetFields::from), ..Self::default() };
+        let cause = change.cause.and_then(|cause| match cause {
+            ExpiryCause::Silent => Some("silent"),
+            ExpiryCause::ProcessEnded => Some("process_ended"),
+            _ => None,
+        });
+        let fields = Self {
+            index: change.index,
+            name,
+            cause,
+            set: change.set.map(SetFields::from),
+            ..Self::default()
+        };
         match change.kind {
             ChangeKind::Granted { agent, token, metadata, .. } => Self {
                 kind: "granted",

@@ -6,6 +6,7 @@ import json
 import re
 import shutil
 import signal
+import uuid
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -90,6 +91,8 @@ def test_page_shows_holders_waiters_events_and_a_dead_member(page: Page, tmp_pat
         page.keyboard.type("ord")
         page.locator("#leases").get_by_role("button", name="orders").press("Enter")
         expect(page.get_by_text("leasehold revoke 'orders'")).to_be_visible()
+        expect(column(page, "leases", "Holder")).to_have_text("ada (watchdog)")
+        expect(page.get_by_text("Revoking can kill ada")).to_be_visible()
         page.keyboard.press("/")
         page.keyboard.type("x")
         expect(page.get_by_text("No lease with such a name is held.")).to_be_visible()
@@ -254,6 +257,17 @@ def test_members_and_contended_leases_come_before_thousands_of_others(page: Page
     expect(names.first).to_have_text("job/0000")
     pager.get_by_role("button", name="Previous").click()
     expect(names.first).to_contain_text("files/0/000")
+
+
+def test_page_says_why_a_lease_expired_and_warns_of_no_absent_watchdog(page: Page, agent: HttpAgent) -> None:
+    agent.post("/v1/acquire", 200, agent="ada", name="writer", lease_id=str(uuid.uuid4()), ttl_ms=2_000)
+    agent.acquire("bob", name="orders")
+    page.goto(agent.url_with_password)
+    expect(page.locator("#events")).to_contain_text("ada no longer has writer: expired, because it fell silent")
+
+    page.locator("#leases").get_by_role("button", name="orders").click()
+    expect(page.locator(".details")).to_contain_text("leasehold revoke 'orders'")
+    expect(page.locator("#leases")).not_to_contain_text("watchdog")
 
 
 def test_failed_job_is_not_green(page: Page, agent: HttpAgent) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import importlib.metadata
 import pickle
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing, suppress
 
@@ -107,3 +108,20 @@ def test_closed_watch_ends_for_every_reader(client: Client, name: str) -> None:
 
 def test_version_is_that_of_the_wheel() -> None:
     assert leasehold.__version__ == importlib.metadata.version("leasehold")
+
+
+def test_lease_shows_its_watchdog_and_when_it_expires(client: Client, other: Client, name: str) -> None:
+    has_watchdog = sys.platform == "linux"
+    with client.lock(f"{name}/a", ttl=600), client.lock(f"{name}/b", ttl=600, watchdog=has_watchdog):
+        holders = [holder for _, holder in other.leases(name)]
+        assert [holder.watchdog for holder in holders] == [False, has_watchdog]
+        for holder in (*holders, *other.inspect(f"{name}/a").holders):
+            assert holder.expires_in is not None and 300 < holder.expires_in <= 607
+        assert other.holder(f"{name}/a") == holders[0]
+
+
+def test_watch_says_that_a_holder_fell_silent(client: Client, other: Client, name: str) -> None:
+    with other.watch(name) as watch:
+        client.lock(name, ttl=2, renew=False).acquire()
+        granted, ended = next(watch), next(watch)
+    assert (granted.cause, ended.reason, ended.cause) == (None, "expired", "silent")

@@ -226,6 +226,9 @@ pub(crate) struct RevocationArgs {
     /// [default: host/pid, or the name in the ticket or certificate]
     #[arg(long = "as", value_name = "NAME")]
     pub(crate) revoked_by: Option<String>,
+    /// Don't ask at a terminal before a watchdog can kill the holder
+    #[arg(long)]
+    pub(crate) yes: bool,
     #[command(flatten)]
     pub(crate) query: QueryArgs,
 }

@@ -1,9 +1,12 @@
 //! [`EncodedEvents`]: the events of the history, encoded as in its file, and limited in size.
+//!
+//! When they are too large, each name keeps only its latest events, so that no name has a hole in its history. Tasks with a name
+//! each would still displace everything else within a minute. So the names with a lost lease go last ([`Rank`]).
 
 use super::history_gaps::{HistoryGaps, NAME_GROUPS, group_of};
 use crate::{
     codec,
-    rpc::PastEvent,
+    rpc::{PastEvent, PastEventKind},
     types::{
         limits::{HISTORY_BYTES_MAX, HISTORY_EVENTS_PER_NAME},
         record_queue::{RecordQueue, TextPlace},
@@ -24,12 +27,33 @@ pub(super) struct EncodedEvents {
 #[derive(Clone, Copy)]
 pub(super) struct EventSummary {
     pub(super) unix_ms: i64,
-    pub(super) is_in_log: bool,
+    pub(super) class: EventClass,
     /// Whether its name is the root of a subtree.
     pub(super) is_subtree: bool,
     /// [`PastEvent::size`]
     size: u16,
     name: TextPlace,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum EventClass {
+    /// A lease has expired, or has ended after a revocation.
+    Loss,
+    /// Any other event of the log.
+    Routine,
+    NotInLog,
+}
+
+/// Which events stay when there is no room for all: the first rank before the others.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    /// Its name has lost a lease, and was used again, as by the successor of a writer.
+    LossInUse,
+    /// The last event of its name is a loss. Tasks that leave their leases to expire have many of these.
+    LossAtEnd,
+    Routine,
+    /// It is not among the latest events of its name.
+    Surplus,
 }
 
 /// One of the [`EncodedEvents`].
@@ -56,7 +80,11 @@ impl EncodedEvents {
         codec::encode_into(event, &mut self.record);
         let summary = EventSummary {
             unix_ms: event.time.timestamp_millis(),
-            is_in_log: event.index.is_some(),
+            class: match &event.kind {
+                PastEventKind::Ended { reason, .. } if reason.is_loss() => EventClass::Loss,
+                _ if event.index.is_some() => EventClass::Routine,
+                _ => EventClass::NotInLog,
+            },
             is_subtree: event.set.as_ref().is_some_and(|set| set.subtree.as_ref() == Some(&event.name)),
             // Each of its texts has a limit, so it fits.
             size: event.size().try_into().unwrap_or(u16::MAX),
@@ -66,10 +94,12 @@ impl EncodedEvents {
         self.size += usize::from(summary.size);
     }
 
-    /// Adds an event of the log that has no set, and is [encoded](PastEvent::encode_plain) already.
+    /// Adds a routine event of the log that has no set, and is [encoded](PastEvent::encode_plain) already.
     pub(super) fn push_plain(&mut self, unix_ms: i64, size: u16, name: TextPlace, record: &[u8]) {
-        self.events
-            .push_back(EventSummary { unix_ms, is_in_log: true, is_subtree: false, size, name }, record);
+        self.events.push_back(
+            EventSummary { unix_ms, class: EventClass::Routine, is_subtree: false, size, name },
+            record,
+        );
         self.size += usize::from(size);
     }
 
@@ -89,27 +119,34 @@ impl EncodedEvents {
 
     /// If the events are too large, keeps the latest few of each name, up to half of the limit, and notes the others in
     /// `gaps`. Returns whether they were too large.
-    #[expect(clippy::disallowed_types, reason = "nothing depends on the order of the counts")]
     pub(super) fn thin_out(&mut self, gaps: &mut HistoryGaps) -> bool {
         if self.size <= HISTORY_BYTES_MAX {
             return false;
         }
-        // Names are counted one by one only in the groups that have many events. A count for each would take much memory.
-        let group = |event: EncodedEvent<'_>| group_of(event.name);
-        let (groups, mut group_counts) =
-            (Vec::from_iter(self.iter().map(group)), vec![0_usize; NAME_GROUPS.into()]);
-        groups.iter().for_each(|group| group_counts[usize::from(*group)] += 1);
-        let mut counts = std::collections::HashMap::<&[u8], usize>::new();
-        let mut is_among_latest = |name, group: u16| {
-            group_counts[usize::from(group)] <= HISTORY_EVENTS_PER_NAME
-                || *counts.entry(name).and_modify(|count| *count += 1).or_insert(1) <= HISTORY_EVENTS_PER_NAME
-        };
+        let groups = Vec::from_iter(self.iter().map(|event| group_of(event.name)));
+        let ranks = self.ranks(&groups);
+
+        // Losses get at most half of the room, so that old ones never hide what happens now.
         let (mut is_kept, mut size) = (vec![false; self.len()], 0);
-        for (event, (is_kept, group)) in self.iter().rev().zip(is_kept.iter_mut().zip(groups).rev()) {
-            let larger = size + usize::from(event.summary.size);
-            if larger <= HISTORY_BYTES_MAX / 2 && is_among_latest(event.name, group) {
+        for (rank_max, size_max) in [
+            (Rank::LossInUse, HISTORY_BYTES_MAX / 4),
+            (Rank::LossAtEnd, HISTORY_BYTES_MAX / 4),
+            (Rank::Routine, HISTORY_BYTES_MAX / 2),
+        ] {
+            for (event, (is_kept, rank)) in self.iter().rev().zip(is_kept.iter_mut().zip(&ranks).rev()) {
+                if *is_kept || *rank > rank_max {
+                    continue;
+                }
+                let larger = size + usize::from(event.summary.size);
+                if larger > size_max {
+                    break;
+                }
                 (*is_kept, size) = (true, larger);
-            } else if event.summary.is_subtree {
+            }
+        }
+
+        for ((event, group), _) in self.iter().zip(groups).zip(&is_kept).filter(|(_, is_kept)| !**is_kept) {
+            if event.summary.is_subtree {
                 gaps.add_for_all(event.summary.unix_ms);
             } else {
                 gaps.add(group, event.summary.unix_ms);
@@ -118,6 +155,44 @@ impl EncodedEvents {
         self.events.retain(|position| is_kept[position]);
         self.size = size;
         true
+    }
+
+    /// The rank of each event. `groups` has the group of each.
+    #[expect(clippy::disallowed_types, reason = "nothing depends on the order of the names")]
+    fn ranks(&self, groups: &[u16]) -> Vec<Rank> {
+        // Names are counted one by one only in the groups with many events or a loss. A count for each would take much memory.
+        let mut counts = vec![0_usize; NAME_GROUPS.into()];
+        let mut is_counted = vec![false; NAME_GROUPS.into()];
+        for (event, group) in self.iter().zip(groups) {
+            let group = usize::from(*group);
+            counts[group] += 1;
+            is_counted[group] |=
+                counts[group] > HISTORY_EVENTS_PER_NAME || event.summary.class == EventClass::Loss;
+        }
+        let counted_events = || {
+            let positions = (0..self.len()).rev().zip(self.iter().rev());
+            positions.filter(|(position, _)| is_counted[usize::from(groups[*position])])
+        };
+
+        // From the latest event back: the number of events of each name so far, and the rank that its losses give it.
+        let mut names = std::collections::HashMap::<&[u8], (usize, Rank)>::new();
+        let mut ranks = vec![Rank::Routine; self.len()];
+        for (position, event) in counted_events() {
+            let (count, rank) = names.entry(event.name).or_insert((0, Rank::Routine));
+            *count += 1;
+            if *count > HISTORY_EVENTS_PER_NAME {
+                ranks[position] = Rank::Surplus;
+            } else if event.summary.class == EventClass::Loss {
+                *rank = if *count == 1 { Rank::LossAtEnd } else { Rank::LossInUse };
+            }
+        }
+
+        for (position, event) in counted_events() {
+            if ranks[position] != Rank::Surplus {
+                ranks[position] = names[event.name].1;
+            }
+        }
+        ranks
     }
 }
 

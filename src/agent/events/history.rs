@@ -6,8 +6,8 @@
 //! **Requests that got no lease** are not in the log, or never reached a leader. The agent that was asked keeps them.
 //!
 //! **Limits.** The events are in memory, and with a data directory also in a file. If there are too many, the latest few of
-//! each name stay, so that a busy name doesn't displace a nightly job. An answer says if it may lack events
-//! ([`HistoryGaps`]).
+//! each name stay, so that a busy name doesn't displace a nightly job. Names that have lost a lease stay longest. An
+//! answer says if it may lack events ([`HistoryGaps`]).
 
 use std::{
     convert::Infallible,
@@ -20,7 +20,7 @@ use std::{
 use tokio::sync::Notify;
 
 use super::{
-    encoded_events::{EncodedEvent, EncodedEvents, decode},
+    encoded_events::{EncodedEvent, EncodedEvents, EventClass, decode},
     history_gaps::HistoryGaps,
     recent_events::SharedEvents,
 };
@@ -194,7 +194,7 @@ impl HistoryLog {
                 && age.to_std().is_ok_and(|age| age < REPEATED_REASON_PAUSE)
         };
         let is_repeated = |other: EncodedEvent<'_>| {
-            !other.summary.is_in_log
+            other.summary.class == EventClass::NotInLog
                 && other.name == event.name.as_str().as_bytes()
                 && decode(other.record).is_some_and(is_same)
         };
@@ -316,7 +316,8 @@ impl HistoryLog {
 mod tests {
     use super::*;
     use crate::{
-        state_machine::{Event, Owner},
+        rpc::PastEventKind,
+        state_machine::{EndReason, Event, Owner},
         types::{
             LeaseId, Name, NodeId, Token,
             limits::{HISTORY_BYTES_MAX, HISTORY_EVENTS_PER_NAME},
@@ -366,6 +367,58 @@ mod tests {
         assert_eq!(events.last(), Some(&granted("busy", 99_999)));
         assert!(state.needs_new_file && events.len() > HISTORY_EVENTS_PER_NAME);
         assert_eq!(state.events.size(), events.iter().map(PastEvent::size).sum::<usize>());
+    }
+
+    fn ended(name: &str, index: u64, reason: EndReason) -> PastEvent {
+        let kind = PastEventKind::Ended { token: Token::new(index), reason, exit_code: None };
+        PastEvent { kind, ..granted(name, index) }
+    }
+
+    /// Adds so many tasks that the events are thinned out several times, and checks that the latest have stayed.
+    fn push_tasks(state: &mut HistoryState, end: &EndReason) {
+        for index in 100..40_000 {
+            let name = format!("task/{index}");
+            state.push(&granted(&name, index));
+            state.push(&ended(&name, index, end.clone()));
+            assert!(state.events.size() <= HISTORY_BYTES_MAX);
+        }
+        assert!(decoded(state).contains(&granted("task/39000", 39_000)));
+    }
+
+    #[test]
+    fn tasks_do_not_displace_a_takeover_however_their_leases_end() {
+        for end in [EndReason::Released, EndReason::Expired] {
+            let mut state = HistoryState::default();
+            let takeover =
+                [granted("writer", 1), ended("writer", 2, EndReason::Expired), granted("writer", 3)];
+            takeover.iter().for_each(|event| state.push(event));
+            push_tasks(&mut state, &end);
+            assert_eq!(decoded(&state)[..3], takeover, "{end}");
+        }
+    }
+
+    #[test]
+    fn tasks_do_not_displace_an_expiry_without_a_successor() {
+        let mut state = HistoryState::default();
+        let expiry = [granted("writer", 2), ended("writer", 3, EndReason::Expired)];
+        state.push(&granted("routine", 1));
+        expiry.iter().for_each(|event| state.push(event));
+        push_tasks(&mut state, &EndReason::Released);
+        assert_eq!(decoded(&state)[..2], expiry);
+    }
+
+    #[test]
+    fn old_losses_leave_room_for_the_latest_events() {
+        let mut state = HistoryState::default();
+        push_tasks(&mut state, &EndReason::Expired);
+        let mut index = 40_000;
+        state.needs_new_file = false;
+        while !state.needs_new_file || index < 42_000 {
+            state.needs_new_file = false;
+            index += 1;
+            state.push(&granted(&format!("new/{index}"), index));
+        }
+        assert!(decoded(&state).contains(&granted(&format!("new/{}", index - 1_000), index - 1_000)));
     }
 
     #[test]

@@ -91,9 +91,8 @@ impl Form {
             Event::Granted { set: None, metadata, ttl_ms, .. } if metadata.is_empty() => {
                 u32::try_from(*ttl_ms).ok()
             }
-            Event::Queued { set: None, .. }
-            | Event::Ended { set: None, .. }
-            | Event::LeftQueue { set: None, .. } => Some(0),
+            Event::Ended { set: None, reason, .. } if !reason.is_loss() => Some(0),
+            Event::Queued { set: None, .. } | Event::LeftQueue { set: None, cause: None, .. } => Some(0),
             _ => None,
         };
         let mut encoded = || {
@@ -150,7 +149,8 @@ impl RecentEvent<'_> {
             Form::Value(event) => changes.extend(Change::of_event(index, wall_unix_ms, event, filter)),
             Form::Encoded { ttl_ms, decoded, .. } => {
                 let kind = decoded.get_or_init(|| Box::new(decode_change(self.record, *ttl_ms)));
-                let change = |kind| Change { index, time: time_of(wall_unix_ms), kind, set: None };
+                let change =
+                    |kind| Change { index, time: time_of(wall_unix_ms), kind, set: None, cause: None };
                 changes.extend(kind.clone().map(change));
             }
         }
@@ -247,7 +247,7 @@ impl RecentEvents {
 mod tests {
     use super::*;
     use crate::{
-        state_machine::{EndReason, FinalState, Owner, Revocation},
+        state_machine::{EndReason, ExpiryCause, FinalState, Owner, Revocation},
         types::{AgentName, LeaseId, Name, NodeId, Token},
     };
 
@@ -277,26 +277,55 @@ mod tests {
             let (name, owner, metadata) = (name(), owner(), metadata.into());
             Event::Granted { name, lease_id, token, owner, ttl_ms: 5, from_queue: true, metadata, set: None }
         };
-        let (reason, exit_code) = (EndReason::Released, Some(1));
+        let (reason, exit_code, cause) = (EndReason::Released, Some(1), Some(ExpiryCause::ProcessEnded));
         let all = [
             events(1).remove(0),
             Event::Queued { name: name(), lease_id, owner: owner(), ttl_ms: 5, set: None },
             granted(b""),
             granted(b"data"),
-            Event::Ended { name: name(), lease_id, token, owner: owner(), reason, exit_code, set: None },
+            Event::Ended {
+                name: name(),
+                lease_id,
+                token,
+                owner: owner(),
+                reason,
+                exit_code,
+                set: None,
+                cause: None,
+            },
+            Event::Ended {
+                name: name(),
+                lease_id,
+                token,
+                owner: owner(),
+                reason: EndReason::Expired,
+                exit_code: None,
+                set: None,
+                cause,
+            },
             Event::LeftQueue {
                 name: name(),
                 lease_id,
                 owner: owner(),
                 reason: FinalState::Expired,
                 set: None,
+                cause,
+            },
+            Event::LeftQueue {
+                name: name(),
+                lease_id,
+                owner: owner(),
+                reason: FinalState::Expired,
+                set: None,
+                cause: None,
             },
             Event::LockDelayEnded { name: name(), lease_id },
         ];
-        let origins = [3, 3, 4, 5, 5, 6, 7].map(|index| EventOrigin { index, wall_unix_ms: 1_000 * index });
+        let origins =
+            [3, 3, 4, 5, 5, 6, 6, 6, 7].map(|index| EventOrigin { index, wall_unix_ms: 1_000 * index });
         let mut recent = RecentEvents::default();
         recent.push(&all, &origins);
-        for (prefix, count) in [("", 6), ("a/", 6), ("b", 0)] {
+        for (prefix, count) in [("", 8), ("a/", 8), ("b", 0)] {
             let (filter, mut changes) = (Filter::prefix(prefix).unwrap(), Vec::new());
             let events = recent.after(0).unwrap().filter(|event| event.may_match(&filter));
             events.for_each(|event| event.add_changes(&filter, &mut changes));

@@ -116,7 +116,10 @@ impl WatchServer {
         };
         let index = reading.index();
         let kind = ChangeKind::CurrentLeases { leases, complete: !more, lagged };
-        Changes { changes: vec![Change { index, time: clock::wall_now(), kind, set: None }], up_to: index }
+        Changes {
+            changes: vec![Change { index, time: clock::wall_now(), kind, set: None, cause: None }],
+            up_to: index,
+        }
     }
 }
 

@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 use super::Lessor;
 use crate::{
     runtime::{self, SummedLog, clock, injected_bug::injected, lock},
-    state_machine::{Command, Entry},
+    state_machine::{Command, Entry, ExpiryCause},
     types::{AgentName, LeaseId, Name, Token, limits::STORAGE_QUEUE_MAX},
 };
 
@@ -19,7 +19,7 @@ pub(super) struct ExpiryProposer {
     lessor: Arc<Lessor>,
     /// Limits the proposed expiries. While the disks stall, they must not fill the queue of the storage, which would stop Raft.
     slots: Semaphore,
-    log: SummedLog<(Name, AgentName)>,
+    log: SummedLog<(Name, AgentName, ExpiryCause)>,
 }
 
 impl ExpiryProposer {
@@ -32,14 +32,20 @@ impl ExpiryProposer {
     }
 
     /// Proposes the end of these lease ids, for the term whose deadlines have passed.
-    pub(super) async fn propose(self: Arc<Self>, term: u64, targets: Vec<(LeaseId, Option<Token>)>) {
+    pub(super) async fn propose(
+        self: Arc<Self>,
+        term: u64,
+        targets: Vec<(LeaseId, Option<Token>)>,
+        causes: Vec<ExpiryCause>,
+    ) {
         let Lessor { consensus, deadlines, reopening, .. } = &*self.lessor;
         // An expiry grants the name to its first waiter.
         reopening.wait().await;
 
         let ids: Vec<LeaseId> = targets.iter().map(|(id, _)| *id).collect();
-        self.note_expiries(&ids);
-        let entry = Entry { wall_unix_ms: clock::wall_unix_ms(), command: Command::Expire { term, targets } };
+        self.note_expiries(&ids, &causes);
+        let command = Command::Expire { term, targets, causes }.for_version(self.lessor.cluster_version());
+        let entry = Entry { wall_unix_ms: clock::wall_unix_ms(), command };
         injected!(ExpiryInAnyTerm => return consensus.propose_in_any_term(entry).await);
         let _slot = self.slots.acquire().await;
         // Without a timeout: the entry stays in the log until it is committed or this node is deposed.
@@ -59,10 +65,12 @@ impl ExpiryProposer {
     }
 
     /// Notes the holders among these for the log. The others are waiters and lock delays.
-    fn note_expiries(&self, ids: &[LeaseId]) {
+    fn note_expiries(&self, ids: &[LeaseId], causes: &[ExpiryCause]) {
         let reading = self.lessor.replica.read();
-        for view in ids.iter().filter_map(|id| reading.table().lease(id)) {
-            self.log.add((view.name, view.lease.owner.agent.clone()));
+        for (id, cause) in ids.iter().zip(causes) {
+            if let Some(view) = reading.table().lease(id) {
+                self.log.add((view.name, view.lease.owner.agent.clone(), *cause));
+            }
         }
     }
 
@@ -73,9 +81,9 @@ impl ExpiryProposer {
 }
 
 /// No warning, because only the holder knows whether its lease was meant to expire.
-fn log_expiries(count: usize, examples: &[(Name, AgentName)]) {
+fn log_expiries(count: usize, examples: &[(Name, AgentName, ExpiryCause)]) {
     let named: Vec<String> =
-        examples.iter().map(|(name, holder)| format!("{name:?} of {holder:?}")).collect();
+        examples.iter().map(|(name, holder, cause)| format!("{name:?} of {holder:?} ({cause})")).collect();
     let rest = if count > named.len() { ", …" } else { "" };
     tracing::info!(leases = count, "expiring leases that were not renewed: {}{rest}", named.join(", "));
 }

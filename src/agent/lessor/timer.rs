@@ -18,6 +18,7 @@ use super::{Lessor, expiry_proposer::ExpiryProposer};
 use crate::{
     expiry::leader::{LeaderExpiry, TimerStatus},
     runtime::{self, LogLimit, injected_bug::injected, lock},
+    state_machine::ExpiryCause,
     types::{LeaseId, Moment, Token, limits::EXPIRE_MAX},
 };
 
@@ -32,6 +33,8 @@ struct DeadlineCheck {
     term: u64,
     /// These can't be renewed any more, so their expiry must be proposed.
     expired: Vec<(LeaseId, Option<Token>)>,
+    /// One for each of them.
+    causes: Vec<ExpiryCause>,
 }
 
 /// Runs until it is dropped.
@@ -47,7 +50,7 @@ pub(super) async fn run(lessor: &Lessor, proposer: &Arc<ExpiryProposer>) {
             TimerStatus::ClockWentBack(by) => hand_over_for_clock(lessor, by),
         }
         if !check.expired.is_empty() {
-            lessor.tasks.spawn(proposer.clone().propose(check.term, check.expired));
+            lessor.tasks.spawn(proposer.clone().propose(check.term, check.expired, check.causes));
         }
     }
 }
@@ -80,7 +83,8 @@ fn check_deadlines(lessor: &Lessor, planned_wake: Moment) -> Option<DeadlineChec
 
     pause_or_resume(lessor, expiry, now);
     let expired = expiry.take_expired(now, EXPIRE_MAX);
-    Some(DeadlineCheck { now, status, term: expiry.term(), expired })
+    let causes = expired.iter().map(|(id, _)| expiry.cause(id)).collect();
+    Some(DeadlineCheck { now, status, term: expiry.term(), expired, causes })
 }
 
 /// Lets the deadlines run only while a quorum answers.

@@ -154,9 +154,10 @@ impl LeaderHandler {
         commands: impl IntoIterator<Item = Command>,
     ) -> Vec<Result<Outcome, RequestError>> {
         let (proposed_at, wall_unix_ms, mut allowed_ttl_ms) = (self.clock.now(), clock::wall_unix_ms(), None);
+        let version = self.lessor.cluster_version();
         let check = |command: Command| {
             self.check(&command, proposed_at, &mut allowed_ttl_ms)?;
-            Ok(Entry { wall_unix_ms, command: command.for_version(|| self.lessor.cluster_version()) })
+            Ok(Entry { wall_unix_ms, command: command.for_version(version) })
         };
         let commands = commands.into_iter().map(check).collect();
         let results = self.consensus.propose_all(commands).await;

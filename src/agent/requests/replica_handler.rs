@@ -15,7 +15,8 @@ use crate::{
     lease::try_ask_once,
     raft::{Consensus, Replica},
     rpc::{
-        Changes, Query, QueryReply, QueueStatus, Request, RequestError, Response, StatusReport, first_page,
+        Call, Changes, Query, QueryReply, QueueStatus, Request, RequestError, Response, StatusReport,
+        first_page,
     },
     runtime::{self, Either, clock::Clock, watch},
     state_machine::{HolderInfo, NameReport, WaiterInfo},
@@ -260,17 +261,28 @@ impl ReplicaHandler {
                 let reading = self.replica.read();
                 Response::Holder(reading.table().holder(name).map(|view| view.info()))
             }
-            Request::NameReport { name } => {
+            Request::NameReport { name, with_expiry } => {
                 self.leader.catch_up(within).await?;
-                Response::NameReport(Box::new(NameReport::new(self.replica.read().table(), name)))
+                let mut report = Box::new(NameReport::new(self.replica.read().table(), name));
+                if *with_expiry {
+                    let holders = report.holders.iter_mut().map(|holder| (name, holder)).collect();
+                    Box::pin(self.add_expiry(holders, within)).await;
+                }
+                Response::NameReport(report)
             }
-            Request::Leases { prefix, after, limit } => {
+            Request::Leases { prefix, after, limit, with_expiry } => {
                 self.leader.catch_up(within).await?;
                 let after = after.as_ref().map(|(name, token)| (name, *token));
-                let reading = self.replica.read();
-                let leases =
-                    reading.table().leases(prefix, after).map(|view| (view.name.clone(), view.info()));
-                let (leases, more) = first_page(leases, page_size(*limit));
+                let (mut leases, more) = {
+                    let reading = self.replica.read();
+                    let leases =
+                        reading.table().leases(prefix, after).map(|view| (view.name.clone(), view.info()));
+                    first_page(leases, page_size(*limit))
+                };
+                if *with_expiry {
+                    let holders = leases.iter_mut().map(|(name, holder)| (&*name, holder)).collect();
+                    Box::pin(self.add_expiry(holders, within)).await;
+                }
                 Response::Leases { leases, more }
             }
             Request::Waiters { prefix, after, limit } => {
@@ -305,6 +317,25 @@ impl ReplicaHandler {
             }
             other => return Err(RequestError::Refused(format!("{other:?} needs the leader"))),
         })
+    }
+
+    /// Asks the leader when these leases expire. `within` is the time for the whole read, which must not fail for lack of that.
+    async fn add_expiry(&self, holders: Vec<(&Name, &mut HolderInfo)>, within: Duration) {
+        let (ids, holders): (Vec<_>, Vec<_>) = {
+            let reading = self.replica.read();
+            let held = holders.into_iter().filter_map(|(name, holder)| {
+                Some((reading.table().lease_with_token(name, holder.token)?.lease.lease_id, holder))
+            });
+            held.unzip()
+        };
+        if ids.is_empty() {
+            return;
+        }
+
+        let times = self.leader.call(&Call::time_left(ids), within / 4).await.unwrap_or_default();
+        for (holder, time) in holders.into_iter().zip(times) {
+            holder.expires_in = time;
+        }
     }
 }
 

@@ -240,6 +240,8 @@ mod tests {
             age: Duration::ZERO,
             set: None,
             waiter_ahead: None,
+            watchdog: None,
+            expires_in: None,
         };
         let violations = |index, leases, complete| {
             let kind = ChangeKind::CurrentLeases { leases, complete, lagged: true };
@@ -248,7 +250,7 @@ mod tests {
             let received = std::iter::once((
                 S,
                 0,
-                Change { index, time: chrono::DateTime::UNIX_EPOCH, kind, set: None },
+                Change { index, time: chrono::DateTime::UNIX_EPOCH, kind, set: None, cause: None },
             ))
             .chain(later)
             .collect();
@@ -288,7 +290,8 @@ mod tests {
         // The watcher is informed of this gap.
         let index = all[1].2.index;
         let kind = ChangeKind::CurrentLeases { leases: Vec::new(), complete: false, lagged: true };
-        let present = (S, 0, Change { index, time: chrono::DateTime::UNIX_EPOCH, kind, set: None });
+        let present =
+            (S, 0, Change { index, time: chrono::DateTime::UNIX_EPOCH, kind, set: None, cause: None });
         let later = all.iter().filter(|(.., change)| change.index > index).cloned();
         let received = std::iter::once(present).chain(later).collect();
         history.watchers = vec![WatchRecord { received, ..WatchRecord::default() }];

@@ -122,6 +122,21 @@ fn lease_of_an_ended_process_expires_now_but_its_lock_delay_does_not() {
     assert_eq!(expired(&mut d, at(1_000) + SPAN), [id(2)]);
 }
 
+#[test]
+fn only_a_lease_that_ends_with_its_process_has_that_cause() {
+    let (mut d, guard) = (leader(), id(3).marked(true));
+    d.start(id(2), token(8), TTL, at(1_000));
+    d.start(guard, token(9), TTL, at(1_000));
+    d.expire_now(&id(1), at(1_001));
+    d.expire_now(&guard, at(1_001));
+    assert_eq!(expired(&mut d, at(1_001)), [id(1), guard]);
+
+    // The cause outlasts a failed proposal.
+    d.retry_expiry(&[id(1)], at(1_002));
+    let causes = [id(1), id(2), guard].map(|id| d.cause(&id));
+    assert_eq!(causes, [ExpiryCause::ProcessEnded, ExpiryCause::Silent, ExpiryCause::Silent]);
+}
+
 /// After a restart of all agents, the expiry of one agent's lease can overtake that of another agent's waiter.
 #[test]
 fn waiter_of_an_ended_process_that_becomes_holder_expires_now() {
@@ -134,6 +149,7 @@ fn waiter_of_an_ended_process_that_becomes_holder_expires_now() {
     d.remove(&id(1));
     d.start(id(2), token(8), TTL, at(2_001));
     assert_eq!(d.take_expired(at(2_001), 9), [(id(2), token(8))]);
+    assert_eq!(d.cause(&id(2)), ExpiryCause::ProcessEnded);
     // Its lock delay is not shortened.
     d.start(id(2), token(9), TTL, at(2_002));
     assert_eq!(d.deadline(&id(2)), Some(at(2_002) + SPAN));

@@ -70,6 +70,18 @@ function waiterText(waiter, request) {
   return waiter.set ? `${text}, for ${shownRequest(request ?? [waiter])}` : text;
 }
 
+// What a revocation can do to the holders of a name. An agent of release 0.1.8 doesn't tell who has a watchdog.
+function watchdogWarnings({ held_by: holders, holders: total }) {
+  const names = isWanted => holders.filter(isWanted).map(holder => shown(holder.agent));
+  const armed = names(holder => holder.watchdog), unknown = names(holder => typeof holder.watchdog !== "boolean");
+  const unknownTotal = unknown.length + total - holders.length;
+  return [
+    armed.length && `Revoking can kill ${listed(armed, 3)}: a watchdog kills a holder that doesn't give the lease up in time.`,
+    unknownTotal && `Revoking may kill ${unknown.length ? listed(unknown, 3, unknownTotal) : "other holders"}: `
+      + "it is unknown whether there is a watchdog.",
+  ].filter(Boolean).map(text => make("div", text, "warn"));
+}
+
 // The details of the opened row. `rows` are its names, and `requests` the waiters for them.
 function nameDetails(rows, requests, total) {
   const { report } = opened, parts = [];
@@ -98,6 +110,7 @@ function nameDetails(rows, requests, total) {
     parts.push(make("div", "The queue is empty."));
   }
   if (report.held) {
+    parts.push(...watchdogWarnings(report));
     const command = make("div", `To take the ${rows[0].set ? "whole set" : "lease"} away: `, "quiet");
     command.append(make("code", `leasehold revoke ${shellWord(report.name)} --reason TEXT`));
     parts.push(command);
@@ -108,6 +121,7 @@ function nameDetails(rows, requests, total) {
 function holderText(lease, others = 0) {
   const holder = make("span", listed([shown(lease.agent)], 1, 1 + others));
   if (lease.mode !== "exclusive") holder.append(make("span", ` (${lease.mode})`, "quiet"));
+  if (lease.watchdog) holder.append(make("span", " (watchdog)", "quiet"));
   if (lease.revoked) holder.append(make("span", " revoked", "warn"));
   return holder;
 }

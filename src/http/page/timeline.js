@@ -33,7 +33,7 @@ function joinShards(events, groups) {
   const joined = [], unfinished = new Map();
   for (const event of events) {
     const isShard = groups.has(groupOf(event)) && !event.name.endsWith("/workers");
-    const key = JSON.stringify([groupOf(event), event.event, event.agent, event.how, event.exit_code]);
+    const key = JSON.stringify([groupOf(event), event.event, event.agent, event.how, event.cause, event.exit_code]);
     if (!isShard) unfinished.clear();
     if (isShard && unfinished.has(key)) {
       unfinished.get(key).shards += 1;
@@ -53,6 +53,12 @@ function isFailure(event) {
   return isLoss(event) || event.event === "ended" && Boolean(event.exit_code);
 }
 
+const CAUSES = { silent: "it fell silent", process_ended: "its process had ended" };
+
+function causeText({ how, cause }) {
+  return cause ? `${how === "expired" ? "" : ", and expired"}, because ${CAUSES[cause] ?? cause}` : "";
+}
+
 // The text of an event, and its class. `failed` has the tokens of the leases that have ended badly.
 function describe(event, failed) {
   const who = shown(event.agent);
@@ -60,12 +66,12 @@ function describe(event, failed) {
   switch (event.event) {
     case "granted": return [`${who} got ${name}`, failed?.has(event.token) ? "" : "good"];
     case "ended": return [`${who} no longer has ${name}: ${event.how}`
-      + (event.by ? ` by ${shown(event.by)} (${event.reason})` : "")
+      + (event.by ? ` by ${shown(event.by)} (${event.reason})` : "") + causeText(event)
       + (event.exit_code === null ? "" : `, ${event.exit_code ? "failed with " : ""}exit code ${event.exit_code}`),
       isFailure(event) ? "bad" : ""];
     case "revoked": return [`${shown(event.by)} revoked ${name} of ${who} (${event.reason})`, "warn"];
     case "queued": return [`${who} waits for ${name}`, ""];
-    case "left_queue": return [`${who} stopped waiting for ${name}: ${event.how.replaceAll("_", " ")}`, ""];
+    case "left_queue": return [`${who} stopped waiting for ${name}: ${event.how.replaceAll("_", " ")}${causeText(event)}`, ""];
     case "lock_delay_started": return [`${name} stays reserved for ${who} for ${span(event.delay_ms)}`, "warn"];
     case "not_acquired": return [`${who} didn't get ${name}: ${localTimes(event.reason)}`, ""];
     default: return [`${event.event}: ${name}`, ""];

@@ -96,7 +96,9 @@ async fn openapi_document_has_exactly_the_fields_of_the_answers() {
         // Generated clients refuse a field that the document lacks. Each kind of event has only some of the fields.
         let mut documented = documented_fields(schema);
         if schema == "PastEvent" {
-            documented.retain(|field| !["how", "by", "reason", "exit_code", "delay_ms"].contains(&&**field));
+            documented.retain(|field| {
+                !["how", "cause", "by", "reason", "exit_code", "delay_ms"].contains(&&**field)
+            });
         }
         if schema == "Problem" {
             assert!(documented.remove("last_run"), "only the problem `already-ran` has it");

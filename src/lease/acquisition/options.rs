@@ -20,6 +20,8 @@ pub(in crate::lease) struct RequestOptions {
     pub(in crate::lease) metadata: Bytes,
     pub(in crate::lease) mode: Mode,
     pub(in crate::lease) lock_delay_ms: u64,
+    /// What others see. It is unknown for a `LeaseGuard`, whose user may arm a watchdog later.
+    pub(in crate::lease) watchdog: Option<bool>,
 }
 
 /// How this process treats the lease after the grant.

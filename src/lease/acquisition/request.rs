@@ -124,6 +124,7 @@ impl Acquisition {
             program: self.options.program.clone(),
             needs_durable_voters: self.job.has_period() && !self.job.accepts_repeats,
             unused_lease_id: lock(&self.requests.last_run_id).as_deref().copied(),
+            watchdog: self.options.watchdog,
         })
     }
 

@@ -85,7 +85,8 @@ impl<'a> GroupWatch<'a> {
                 view.insert(group, name, holder.token, &holder.agent, &holder.metadata);
             }
             let Some((name, holder)) = leases.pop().filter(|_| has_more) else { break };
-            let call = Call::leases(group.prefix().to_owned(), Some((name, holder.token)), PAGE_MAX as u32);
+            let call =
+                Call::leases(group.prefix().to_owned(), Some((name, holder.token)), PAGE_MAX as u32, false);
             (leases, has_more) = self.ask(call).await?;
         }
         Ok((view, if is_complete { 0 } else { self.ask(Call::read_index()).await? }))

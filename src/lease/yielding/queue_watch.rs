@@ -184,7 +184,7 @@ async fn watch_prefix(cluster: &ClusterHandle, prefix: String) {
 
     // A watch doesn't report a refusal, so a read asks for the same permission first.
     loop {
-        match cluster.leases(&prefix, None, 1).await {
+        match cluster.leases_page(&prefix, None, 1, false).await {
             Ok(_) => break,
             Err(ReadError::Unavailable { .. }) => runtime::sleep(RETRY_PAUSE).await,
             Err(_) => {

@@ -74,7 +74,7 @@ impl SetTurns {
 async fn wait_while_queued(cluster: &ClusterHandle, name: &Name, queued_at: u64) {
     loop {
         runtime::sleep(LOOK_INTERVAL).await;
-        match cluster.inspect(name.as_str()).await {
+        match cluster.inspect_without_expiry(name.as_str()).await {
             Ok(report) if report.waiters.iter().any(|waiter| waiter.queued_at == queued_at) => {}
             Err(ReadError::Unavailable { .. }) => {}
             Ok(_) | Err(_) => return,

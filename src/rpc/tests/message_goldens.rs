@@ -17,8 +17,8 @@ use crate::{
         RequestError, Response, TimedRequest,
     },
     state_machine::{
-        Acquire, EndReason, FinalState, HolderInfo, LockDelayInfo, NameReport, Outcome, Owner, Revocation,
-        RunInfo, TransferTo, WaiterInfo,
+        Acquire, EndReason, ExpiryCause, FinalState, HolderInfo, LockDelayInfo, NameReport, Outcome, Owner,
+        Revocation, RunInfo, TransferTo, WaiterInfo,
     },
     testing::golden,
     types::{AgentName, LeaseId, Mode, Name, NameSet, NodeId, SetInfo, Token, limits},
@@ -59,6 +59,7 @@ fn acquire() -> Acquire {
         late_ms: 0,
         needs_durable_voters: false,
         unused_lease_id: None,
+        watchdog: None,
         set: None,
         program: None,
     }
@@ -79,6 +80,8 @@ fn holder_info() -> HolderInfo {
         age: Duration::MAX,
         set: None,
         waiter_ahead: None,
+        watchdog: None,
+        expires_in: None,
     }
 }
 
@@ -143,6 +146,24 @@ fn encoding_of_reports_on_sets_matches_golden_files() {
     assert_eq!(codec::decode(&codec::encode_for(1, &holder)), Ok(holder_info()));
 }
 
+#[test]
+fn encoding_of_watchdogs_and_expiries_matches_golden_files() {
+    let holder =
+        HolderInfo { watchdog: Some(true), expires_in: Some(Duration::new(LARGE, 1)), ..holder_info() };
+    golden::check("message/holder_with_expiry", &holder);
+    golden::check(
+        "message/request_name_report_with_expiry",
+        &Request::NameReport { name: name(), with_expiry: true },
+    );
+    let expired =
+        past_event(PastEventKind::Ended { token: token(), reason: EndReason::Expired, exit_code: None });
+    let with_cause = PastEvent { cause: Some(ExpiryCause::ProcessEnded), ..expired.clone() };
+    golden::check("message/past_event_with_cause", &with_cause);
+
+    // A client of release 0.1.8 sees an ordinary expiry.
+    assert_eq!(codec::decode(&codec::encode_for(5, &with_cause)), Ok(expired));
+}
+
 /// One of each kind.
 fn past_event_kinds() -> Vec<PastEventKind> {
     let leave_reasons =
@@ -168,6 +189,7 @@ fn past_event(kind: PastEventKind) -> PastEvent {
         agent: owner().agent,
         kind,
         set: None,
+        cause: None,
     }
 }
 
@@ -193,7 +215,12 @@ fn encoding_of_requests_matches_golden_files() {
         Request::Renew { leases: vec![id(0x11), id(0x22)] },
         Request::AwaitGrant { lease_id: id(0x11), timeout_ms: LARGE },
         Request::Holder { name: name() },
-        Request::Leases { prefix: "orders".to_owned(), after: Some((name(), token())), limit: 1 << 20 },
+        Request::Leases {
+            prefix: "orders".to_owned(),
+            after: Some((name(), token())),
+            limit: 1 << 20,
+            with_expiry: false,
+        },
         Request::Status,
         Request::AppliedIndex,
         Request::ReadIndex,
@@ -205,7 +232,7 @@ fn encoding_of_requests_matches_golden_files() {
             reason: "maintenance".to_owned(),
             successor: revocation().successor,
         },
-        Request::NameReport { name: name() },
+        Request::NameReport { name: name(), with_expiry: false },
         Request::Watch { filter: Filter::Prefix("orders".to_owned()), after: Some(LARGE), timeout_ms: LARGE },
         Request::Join {
             version: 200,
@@ -473,6 +500,7 @@ fn largest_requests_are_within_the_limit() {
         late_ms: u64::MAX,
         needs_durable_voters: true,
         unused_lease_id: Some(LeaseId::from_bits(u128::MAX)),
+        watchdog: Some(true),
         retry_failed: true,
         set: None,
         program: Some(AgentName::new("p".repeat(limits::AGENT_NAME_BYTES_MAX)).unwrap()),

@@ -38,6 +38,8 @@ fn holder() -> HolderInfo {
         age: Duration::MAX,
         set: None,
         waiter_ahead: None,
+        watchdog: None,
+        expires_in: None,
     }
 }
 
@@ -72,7 +74,8 @@ fn encoding_of_changes_matches_golden_files() {
     });
     golden::check_all_variants::<ChangeKind>(&goldens);
     golden::check_decoder::<ChangeKind>(&goldens);
-    let changes = all.map(|kind| Change { index: LARGE, time: time_of(LARGE), kind, set: None }).to_vec();
+    let changes =
+        all.map(|kind| Change { index: LARGE, time: time_of(LARGE), kind, set: None, cause: None }).to_vec();
     golden::check_decoder::<Changes>(&[golden::check("change/changes", &Changes { changes, up_to: LARGE })]);
 }
 

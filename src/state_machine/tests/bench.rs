@@ -75,6 +75,7 @@ impl TableBench {
             late_ms: 0,
             needs_durable_voters: false,
             unused_lease_id: None,
+            watchdog: Some(false),
             set,
             program,
         }));

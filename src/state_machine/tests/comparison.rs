@@ -211,6 +211,7 @@ impl Comparison {
                     late_ms: 40 * (*a as u64 % 4),
                     needs_durable_voters: false,
                     unused_lease_id,
+                    watchdog: [None, Some(false), Some(true)][*a % 3],
                     set: None,
                     program: None,
                 });
@@ -275,6 +276,8 @@ impl Comparison {
                         (id, [right, Some(Token::new(1)), None][*token as usize])
                     })
                     .collect(),
+                // Also fewer or more than there are targets.
+                causes: [ExpiryCause::ProcessEnded, ExpiryCause::Silent].repeat(self.ids.len() % 3),
             },
             Operation::Transfer { from, to, attempt } => Command::Transfer {
                 lease_id: self.id(*from),
@@ -297,7 +300,11 @@ impl Comparison {
             Operation::EndLockDelay { right_key } => {
                 let (_, delay) = self.model.lock_delays.first()?;
                 let token = if *right_key { delay.key } else { delay.token };
-                Command::Expire { term: self.term, targets: vec![(delay.lease_id, Some(token))] }
+                Command::Expire {
+                    term: self.term,
+                    targets: vec![(delay.lease_id, Some(token))],
+                    causes: vec![],
+                }
             }
             Operation::SetMemoryBudget { kib, lag } => Command::SetMemoryBudget {
                 bytes: kib * 1_024,

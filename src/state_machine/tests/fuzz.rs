@@ -153,7 +153,7 @@ fn end_everything(table: &mut LeaseTable, selector: u8) {
         let command = match selector / 4 % 3 {
             0 if !is_lock_delay => Command::Release { lease_id: id, exit_code: None },
             1 if !is_lock_delay => Command::Cancel { lease_id: id },
-            _ => Command::Expire { term: TERM, targets: vec![(id, target.token)] },
+            _ => Command::Expire { term: TERM, targets: vec![(id, target.token)], causes: vec![] },
         };
         let before = table.counts();
         table.apply(index, TERM, &Entry { wall_unix_ms: 0, command }, &mut events);

@@ -49,6 +49,7 @@ fn acquire() -> Acquire {
         late_ms: 0,
         needs_durable_voters: false,
         unused_lease_id: None,
+        watchdog: None,
         set: None,
         program: None,
     }
@@ -72,7 +73,7 @@ fn commands() -> Vec<(&'static str, Command)> {
         Command::Acquire(acquire()),
         Command::Release { lease_id: id(0x11), exit_code: None },
         Command::Cancel { lease_id: id(0x11) },
-        Command::Expire { term: 3, targets: vec![(id(0x11), Some(token)), (id(0x22), None)] },
+        Command::Expire { term: 3, targets: vec![(id(0x11), Some(token)), (id(0x22), None)], causes: vec![] },
         Command::Transfer { lease_id: id(0x11), to: TransferTo::First, attempt: 1 },
         Command::Transfer {
             lease_id: id(0x11),
@@ -159,6 +160,8 @@ fn outcomes() -> Vec<(String, Outcome)> {
             age: Duration::ZERO,
             set: None,
             waiter_ahead: None,
+            watchdog: None,
+            expires_in: None,
         })),
         Outcome::InLockDelay(LockDelayInfo { agent: agent.clone(), token, delay: Duration::from_secs(15) }),
         Outcome::TooOld { horizon: 77 },
@@ -284,7 +287,7 @@ fn encoding_of_unused_runs_matches_golden_files() {
 
     let mut table = LeaseTable::new();
     table.raise_version(EXACT_RUNS_VERSION);
-    let expire = Command::Expire { term: 1, targets: vec![(id(1), Some(Token::new(8)))] };
+    let expire = Command::Expire { term: 1, targets: vec![(id(1), Some(Token::new(8)))], causes: vec![] };
     let commands = [Command::Bootstrap { tokens_above: Token::new(7) }, Command::Acquire(run), expire];
     for (index, command) in (1..).zip(commands) {
         table.apply(index, 1, &Entry { wall_unix_ms: NOW + index, command }, &mut Vec::new());
@@ -349,7 +352,7 @@ fn table() -> LeaseTable {
             seen: 0,
             ..acquire()
         }),
-        Command::Expire { term: 1, targets: vec![(id(9), Some(Token::new((1 << 60) + 6)))] },
+        Command::Expire { term: 1, targets: vec![(id(9), Some(Token::new((1 << 60) + 6)))], causes: vec![] },
         Command::SetMemoryBudget { bytes: 1 << 40, seen: 1 },
         Command::Acquire(Acquire {
             name: Name::new("nightly").unwrap(),

@@ -367,7 +367,7 @@ impl ModelState {
             EntryContent::Expire(expiry) => {
                 // The mutant names the term of the entry, so that the check of the lease table always succeeds.
                 let expiry_term = if config.is(Mutant::ExpiryInAnyTerm) { term } else { expiry.term };
-                Command::Expire { term: expiry_term, targets: expiry.targets.to_vec() }
+                Command::Expire { term: expiry_term, targets: expiry.targets.to_vec(), causes: vec![] }
             }
         };
         let mut events = Vec::new();
@@ -408,6 +408,7 @@ impl ModelState {
                 late_ms: 0,
                 needs_durable_voters: false,
                 unused_lease_id: None,
+                watchdog: None,
                 set: None,
                 program: None,
             }),

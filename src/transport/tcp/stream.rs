@@ -101,14 +101,14 @@ pub(super) async fn accept(
 #[cfg(feature = "http")]
 pub(crate) async fn accept_http(
     security: &Security,
-    mut stream: tokio::net::TcpStream,
+    mut stream: super::HttpSocket,
     permits_plaintext: bool,
 ) -> Result<(Stream, PeerCertificate), String> {
     const NO_TLS: &str = "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n\
                           this port uses TLS: write https:// instead of http://\n";
     let Some(tls) = &security.tls else { return Ok((Box::new(stream), PeerCertificate(None))) };
-    let mut first = [0];
-    if stream.peek(&mut first).await.map_err(|error| error.to_string())? == 1 && first[0] != TLS_HANDSHAKE {
+    let first = poll_fn(|cx| stream.poll_peek(cx)).await.map_err(|error| error.to_string())?;
+    if first.is_some_and(|first| first != TLS_HANDSHAKE) {
         if permits_plaintext {
             return Ok((Box::new(stream), PeerCertificate(None)));
         }

@@ -334,7 +334,7 @@ class Cluster:
         return await result(self._handle.is_current(name, _checked_token(token)))
 
     def inspect(self, name: str) -> NameReport:
-        """The holders and waiters of the name. The cluster confirms that the answer is up to date."""
+        """The holders and waiters of the name, and when each lease expires. The cluster confirms the answer."""
         examine_name(name)
         return NameReport.from_fields(wait(self._handle.inspect(name)))
 

@@ -51,6 +51,14 @@ class Holder:
     """Its set, or `None` if the lease is on one name."""
     waiter_ahead: str | None = None
     """In `NotAcquired`, if the name is free: the earlier waiter that needs it, and that waits for this holder."""
+    # Not compared, so that a holder equals one that a program has made without these fields, or has read earlier.
+    watchdog: bool | None = field(default=None, compare=False)
+    """Whether it has a watchdog, so that a revocation can kill it. `None` if unknown, as with release 0.1.8."""
+    expires_in: float | None = field(default=None, compare=False)
+    """The seconds until the lease expires, unless it is renewed. Only for display: the holder stops earlier.
+
+    Only `inspect` and `leases` ask the leader for it. It is `None` elsewhere, and if it is unknown.
+    """
 
     @classmethod
     def from_fields(cls, fields: dict[str, Any]) -> Holder:
@@ -193,6 +201,11 @@ class Change:
     """Whether changes before this one were missed."""
     set: SetInfo | None = None
     """The set of the holder or waiter. A set has one change for each of its names that is watched."""
+    cause: Literal["process_ended", "silent"] | None = field(default=None, compare=False)
+    """Why the lease or the waiter has expired: its process had ended, or it was silent for a whole ttl.
+
+    `None` for other changes, and while a member runs release 0.1.8.
+    """
 
     @classmethod
     def from_fields(cls, fields: dict[str, Any]) -> Change:

@@ -15,16 +15,23 @@ when, by the clock of the leader at that time. Requests that got no lease are
 known only to the agent that was asked, so this asks all members. It also works
 without a majority. Each agent keeps about 8 MiB of events; with a data
 directory, also over restarts. If there are more, the latest 32 of each name
-stay longest. If events may be missing, a line on standard error says so.
+stay longest, and first those of names with an expired or revoked lease among
+them. If events may be missing, a line on standard error says so.
+
+An expiry has a cause. Either a file lock proved that the process had ended, or
+it fell silent: it was dead, paused or cut off for a whole ttl. The cause is
+missing while a member runs release 0.1.8.
 
 Fields of --json, for each event: time, name, agent, index (in the Raft log),
 seen_by (the agent that saw an event that is not in the log), set (as in
 `leases`), event, and
   granted             token
   ended               token, how (released, cancelled, expired, transferred or
-                      revoked), by, reason, exit_code (of `run --once-per`)
+                      revoked), cause (of an expiry: process_ended or silent),
+                      by, reason, exit_code (of `run --once-per`)
   queued
-  left_queue          how (gave_up, expired, already_ran or out_of_tokens)
+  left_queue          how (gave_up, expired, already_ran or out_of_tokens),
+                      cause
   revoked             by, reason
   lock_delay_started  delay_ms
   not_acquired        reason

@@ -1,5 +1,7 @@
 //! `holder` and `leases`: read-only queries.
 
+use std::time::Duration;
+
 use leasehold::{HolderInfo, Mode, Name, WaiterInfo, http::json, look_alike::escape};
 
 use crate::{
@@ -11,21 +13,28 @@ use crate::{
 };
 
 pub(crate) const HOLDER_HELP: &str = "\
-The metadata of each holder follows the table of holders. Names with outer
-spaces or with characters that can't be seen are quoted and escaped.
+The expiry, watchdog and metadata of each holder follow the table of holders.
+Names with outer spaces or with characters that can't be seen are quoted and
+escaped.
 
 A lease or a waiter is shown under every name that it covers, also through a
 subtree. A free name can have waiters: sets that still wait for other names.
+
+AGE is the time since the grant, and LEFT the time until the lease expires
+unless it is renewed (? if that is unknown). STATE says if the holder has been
+silent for more than half of its ttl, and if it has a watchdog, with which
+`revoke` can kill it.
 
 Fields of --json: name, held, holders and waiters (their numbers), held_by and
 queue (lists), lock_delay (null, or agent, token and delay_ms), last_run (of a
 job that runs once per period: null, or agent, node, token, started, duration_ms
 and exit_code, which are null while it runs, period_ms and next, the time at
 which the next run can start). Each holder has
-agent, node, token, since, ttl_ms, mode, permits, revoked, metadata and set (as
-in `leases`); the first holder's fields are also at the top level. Each waiter
-has position (1 is next), agent, node, mode, permits, ttl_ms, metadata, set and
-queued_at (a log index, the same under all names of a set).
+agent, node, token, since, ttl_ms, expires_in_ms, watchdog, mode, permits,
+revoked, metadata and set (as in `leases`); the first holder's fields are also
+at the top level. Each waiter has position (1 is next), agent, node, mode,
+permits, ttl_ms, metadata, set and queued_at (a log index, the same under all
+names of a set).
 
 Example:
   leasehold holder orders --connect app:7100";
@@ -33,9 +42,11 @@ Example:
 pub(crate) const LEASES_HELP: &str = "\
 A lease on a set has a line for each of its names and subtrees, all with the
 same token. A subtree above the prefix is listed under the prefix.
+`leasehold holder --help` explains the columns.
 
 Fields of --json, for each lease: name, held (true), agent, node, token, since,
-ttl_ms, mode (exclusive, shared or permits), permits (their number, or null),
+ttl_ms, expires_in_ms (unless it is renewed) and watchdog (both null if
+unknown), mode (exclusive, shared or permits), permits (their number, or null),
 holders and waiters (their numbers for this name), revoked, metadata, set. That
 is null for one plain name. Otherwise it has subtree (the root that covers this
 name, or null), size (the number of names and subtrees) and any (true for a
@@ -67,6 +78,7 @@ pub(crate) async fn holder(args: HolderArgs) -> Result<(), CliError> {
         let mut table = lease_table();
         report.holders.iter().for_each(|holder| add_lease(&mut table, &name, holder));
         table.print()?;
+        report.holders.iter().try_for_each(|holder| output::print_line(&describe_expiry(holder)))?;
         for holder in report.holders.iter().filter(|holder| !holder.metadata.is_empty()) {
             let metadata = String::from_utf8_lossy(&holder.metadata);
             output::print_line(&format!(
@@ -138,24 +150,59 @@ pub(crate) async fn leases(args: LeasesArgs) -> Result<(), CliError> {
 }
 
 fn lease_table() -> Table {
-    Table::new(&["NAME", "HOLDER", "TOKEN", "HELD FOR", "WAITERS", "STATE"])
+    Table::new(&["NAME", "HOLDER", "TOKEN", "AGE", "LEFT", "WAITERS", "STATE"])
 }
 
 fn add_lease(table: &mut Table, name: &Name, holder: &HolderInfo) {
-    let held_for = runtime::wall_clock().signed_duration_since(holder.since);
-    let state = match holder.mode {
-        _ if holder.revoked => "revoked".to_owned(),
-        Mode::Shared => "shared".to_owned(),
-        Mode::Permits { of } => format!("{} of {of}", holder.holders),
-        _ => "held".to_owned(),
-    };
+    let age = runtime::wall_clock().signed_duration_since(holder.since);
     table.add_row([
         name.to_string(),
         holder.agent.to_string(),
         holder.token.to_string(),
         // The clocks of this machine and of the leader can differ.
-        output::format_span(held_for.to_std().unwrap_or_default()),
+        output::format_span(age.to_std().unwrap_or_default()),
+        holder.expires_in.map_or_else(|| "?".to_owned(), format_left),
         holder.waiters.to_string(),
-        state + &output::set_suffix(holder.set.as_ref()),
+        describe_state(holder) + &output::set_suffix(holder.set.as_ref()),
     ]);
+}
+
+/// A usual ttl is given in seconds, so what is left of it is, too.
+fn format_left(left: Duration) -> String {
+    match left.as_secs() {
+        seconds @ ..1_000 => format!("{seconds}s"),
+        _ => output::format_span(left),
+    }
+}
+
+fn describe_state(holder: &HolderInfo) -> String {
+    let mut parts = match holder.mode {
+        _ if holder.revoked => vec!["revoked".to_owned()],
+        Mode::Shared => vec!["shared".to_owned()],
+        Mode::Permits { of } => vec![format!("{} of {of}", holder.holders)],
+        _ => Vec::new(),
+    };
+
+    // Holders renew after a third of the ttl. A revoked lease can't be renewed.
+    if let Some(left) = holder.expires_in.filter(|left| *left < holder.ttl / 2 && !holder.revoked) {
+        parts.push(format!("silent for {}", output::format_span(holder.ttl - left)));
+    }
+    if holder.watchdog == Some(true) {
+        parts.push("watchdog".to_owned());
+    }
+    if parts.is_empty() { "held".to_owned() } else { parts.join(", ") }
+}
+
+fn describe_expiry(holder: &HolderInfo) -> String {
+    let expiry = match holder.expires_in.map(format_left) {
+        Some(left) if holder.revoked => format!("expires in {left}"),
+        Some(left) => format!("expires in {left} unless renewed"),
+        None => "its expiry is unknown".to_owned(),
+    };
+    let watchdog = match holder.watchdog {
+        Some(true) => "has a watchdog",
+        Some(false) => "has no watchdog",
+        None => "may have a watchdog",
+    };
+    format!("{}: {expiry} (ttl {:?}); {watchdog}", escape(holder.agent.as_str()), holder.ttl)
 }

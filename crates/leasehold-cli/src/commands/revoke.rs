@@ -1,16 +1,21 @@
 //! `revoke` and `transfer`: take a lease away from its holder.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::BTreeSet,
+    io::{self, IsTerminal as _},
+    time::Duration,
+};
 
 use leasehold::{
-    AgentName, ChangeKind, Client, HolderInfo, Name, RevokeError, Token, Watch, http, look_alike::escape,
+    AgentName, ChangeKind, Client, HolderInfo, Name, NameReport, RevokeError, Token, Watch, http,
+    look_alike::escape,
 };
 use serde_json::{Value, json};
 
 use crate::{
     args::{RevocationArgs, RevokeArgs, TransferArgs},
     connect::connect,
-    error::CliError,
+    error::{CliError, print_error},
     output, runtime,
 };
 
@@ -20,7 +25,9 @@ revocation, its checks fail. The name is free when the holder has ended its work
 and released the lease, or else when the lease expires, at most one ttl after
 the last renewal. Exit code 1 if the lease has no holder.
 
-A holder with a watchdog is killed, unless it gives the lease up in time.
+A holder with a watchdog is killed, unless it gives the lease up in time. The
+command warns of that on standard error, also if it is unknown whether the
+holder has one. At a terminal it then asks, unless you give --yes or --json.
 
 If the name is a part of a set or a subtree, that whole lease is revoked.
 
@@ -78,6 +85,8 @@ async fn revoke_and_report(
     to: Option<&AgentName>,
     args: &RevocationArgs,
 ) -> Result<(), CliError> {
+    warn_of_watchdogs(client, name, args).await?;
+
     // Start to watch before the revocation, so that its end isn't missed.
     let watch = match args.wait {
         Some(wait) => Some((client.watch(name.as_str()).await?, wait)),
@@ -132,6 +141,55 @@ async fn revoke_and_report(
         }
     }
     Ok(())
+}
+
+/// Warns if the revocation can kill a holder. At a terminal, it goes on only if the operator agrees.
+async fn warn_of_watchdogs(client: &Client, name: &Name, args: &RevocationArgs) -> Result<(), CliError> {
+    let report = client.inspect(name.as_str()).await.map_err(RevokeError::from)?;
+    let warnings = watchdog_warnings(&report);
+    warnings.iter().for_each(|warning| print_error(warning));
+    let is_at_terminal = io::stdin().is_terminal() && io::stderr().is_terminal();
+    if warnings.is_empty() || args.yes || args.query.json || !is_at_terminal {
+        return Ok(());
+    }
+
+    print_error("revoke it? [y/N]");
+    let typed = runtime::run_blocking(|| io::stdin().lines().next()?.ok()).await.flatten();
+    if !typed.is_some_and(|typed| matches!(typed.trim().to_lowercase().as_str(), "y" | "yes")) {
+        return Err(CliError::new("nothing was revoked").help("answer y, or give --yes"));
+    }
+
+    // The answer can take minutes, and is only for the holders that the operator has seen.
+    let now = client.inspect(name.as_str()).await.map_err(RevokeError::from)?;
+    let is_seen = |holder: &HolderInfo| report.holders.iter().any(|seen| seen.token == holder.token);
+    if !now.holders.iter().all(is_seen) {
+        return Err(CliError::new(format!(
+            "nothing was revoked, because {name:?} has another holder by now"
+        ))
+        .help("run the command again"));
+    }
+    Ok(())
+}
+
+fn watchdog_warnings(report: &NameReport) -> Vec<String> {
+    let warning = |holder: &HolderInfo| {
+        let agent = escape(holder.agent.as_str());
+        let what = match holder.watchdog {
+            Some(false) => return None,
+            Some(true) => format!("{agent} has a watchdog"),
+            None => format!("{agent} may have a watchdog"),
+        };
+        Some(format!("warning: {what}, which kills it unless it gives {:?} up in time", report.name))
+    };
+    // A second revocation changes nothing for a holder.
+    let mut warnings: Vec<_> =
+        report.holders.iter().filter(|holder| !holder.revoked).filter_map(warning).collect();
+
+    let unlisted = report.holder_count.saturating_sub(report.holders.len() as u64);
+    if unlisted > 0 {
+        warnings.push(format!("warning: {unlisted} more holders may have a watchdog, which can kill them"));
+    }
+    warnings
 }
 
 fn print_revoked(name: &Name, revoked: &[HolderInfo], to: Option<&AgentName>) -> Result<(), CliError> {

@@ -28,9 +28,11 @@ each of its names and subtrees that is watched.
 Fields of --json, for each change: time, index, set (as in `leases`), event, and
   granted             name, agent, token, ttl_ms, metadata
   ended               name, agent, token, how (released, cancelled, expired,
-                      transferred or revoked), by, reason
+                      transferred or revoked), cause (as in `history`), by,
+                      reason
   revoked             name, agent, token, by, reason, successor (or null)
-  queued, left_queue  name, agent
+  queued              name, agent
+  left_queue          name, agent, cause
   lock_delay_started  name, agent, token, delay_ms
   lock_delay_ended    name
   current_leases      leases (as printed by `leases`), complete, lagged (true
@@ -159,5 +161,6 @@ fn change_lines(change: &Change, colour: bool) -> Vec<String> {
         }
         other => format!("a change that this version doesn't know: {other:?}"),
     };
-    vec![format!("{start}  {text}{}", output::set_suffix(change.set.as_ref()))]
+    let cause = change.cause.map_or_else(String::new, |cause| format!("  ({cause})"));
+    vec![format!("{start}  {text}{cause}{}", output::set_suffix(change.set.as_ref()))]
 }

@@ -4,7 +4,7 @@ use std::{path::Path, time::Duration};
 
 use leasehold::Agent;
 
-use crate::harness::{NO_EARLIER_CLUSTER, Process, command, free_addresses, leasehold, wait_for};
+use crate::harness::{NO_EARLIER_CLUSTER, Process, command, free_addresses, json_lines, leasehold, wait_for};
 
 /// This environment variable makes the test program such a program. It has the data directory, the agent's address and
 /// the other founders, separated by spaces.
@@ -66,6 +66,13 @@ fn leases_of_a_killed_agent_end_when_it_starts_again() {
     // Long before the ttl has passed.
     let output = waiter.wait();
     assert!(output.code == 0 && output.stdout.contains("acquired"), "{output:?}");
+    let history = |flags: &[&str]| {
+        Process::spawn(leasehold(&["history", "x", "--connect", &addresses[1]]).args(flags)).wait().stdout
+    };
+    let end = json_lines(&history(&["--json"])).into_iter().find(|event| event["event"] == "ended").unwrap();
+    assert_eq!((&end["how"], &end["cause"]), (&"expired".into(), &"process_ended".into()), "{end}");
+    let text = history(&[]);
+    assert!(text.contains("the lease of holder ended: expired, because its process had ended"), "{text}");
     again.kill();
     others.into_iter().for_each(Process::kill);
 }

@@ -34,6 +34,7 @@ fn history_has_grants_waits_refusals_and_revocations_also_after_a_restart() {
     assert!(before[1]["reason"].as_str().unwrap().contains("held by holder"), "{}", before[1]);
     assert!(before[1]["seen_by"].is_string() && before[0]["seen_by"].is_null());
     assert_eq!((&before[5]["reason"], &before[8]["how"]), (&"maintenance".into(), &"expired".into()));
+    assert_eq!((&before[6]["cause"], &before[8]["cause"]), (&Value::Null, &"silent".into()));
 
     // Old entries are applied again, and keep their times.
     wait_for("the history on the disk", || {
@@ -49,6 +50,7 @@ fn history_has_grants_waits_refusals_and_revocations_also_after_a_restart() {
     assert_eq!(after, before);
     let text = cluster.output(&["history"]).stdout;
     assert!(text.contains("revoked the lease of holder: maintenance"), "{text}");
+    assert!(text.contains("the lease of next ended: expired, because it fell silent"), "{text}");
     assert_eq!(cluster.json(&["history", "orders", "--since", "1ms"]), [] as [Value; 0]);
 }
 

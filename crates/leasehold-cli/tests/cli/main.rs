@@ -17,6 +17,7 @@ mod cluster;
 mod config_file;
 mod copied_directories;
 mod crashed_holder;
+mod dead_http_waiters;
 mod disaster_recovery;
 mod documented_commands;
 #[cfg(target_os = "linux")]

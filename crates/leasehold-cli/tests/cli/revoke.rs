@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use leasehold::{Client, RaftLease, WriteLeaseProvider as _};
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -75,6 +76,32 @@ fn transfer_gives_the_lease_to_the_chosen_waiter() {
     assert_eq!(first.stdout(), "");
     let queue = &agent.json(&["holder", "x"])["queue"];
     assert_eq!((&queue[0]["agent"], &queue[0]["position"]), (&"first".into(), &1.into()));
+}
+
+#[test]
+fn only_a_holder_with_a_watchdog_gets_a_warning() {
+    let agent = SingleAgent::start(LONG_TTL);
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let client = runtime.block_on(Client::builder("library").agents([&agent.address]).connect()).unwrap();
+    let _plain = runtime.block_on(client.acquire("plain")).unwrap();
+    assert_eq!(agent.json(&["holder", "plain"])["watchdog"], false);
+    let output = agent.output(&["revoke", "plain", "--reason", "r"]);
+    assert_eq!((output.code, output.stderr.as_str()), (0, ""), "{output:?}");
+
+    // The user of a guard can have a watchdog of which the cluster knows nothing.
+    let provider = RaftLease::new(&client, "guard").unwrap();
+    let _guard = runtime.block_on(provider.acquire()).unwrap();
+    assert_eq!(agent.json(&["holder", "guard"])["watchdog"], Value::Null);
+    agent.output(&["revoke", "guard", "--reason", "r"]).assert(0, &["warning: library may have a watchdog"]);
+
+    if cfg!(target_os = "linux") {
+        let holder = agent.hold("x", "runner", &[]);
+        assert_eq!(agent.json(&["holder", "x"])["watchdog"], true);
+        agent
+            .output(&["revoke", "x", "--reason", "r"])
+            .assert(0, &["warning: runner has a watchdog, which kills it"]);
+        assert_eq!(holder.wait().code, 76);
+    }
 }
 
 #[test]

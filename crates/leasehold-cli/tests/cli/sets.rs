@@ -157,7 +157,7 @@ fn queries_show_a_set_and_revoke_ends_all_of_it() {
     let run = agent.hold("a", "anna", &words("--subtree src"));
     let subtree = r#"(through the subtree "src", in a set of 2)"#;
     let set = json!({ "subtree": "src", "size": 2, "any": false });
-    assert_contains(&text(&agent, "leases"), &["held (in a set of 2)", subtree]);
+    assert_contains(&text(&agent, "leases"), &[" (in a set of 2)", subtree]);
     assert_contains(&text(&agent, "holder src/a.py"), &["anna", subtree]);
     assert_contains(&text(&agent, "history src/a.py"), &["anna got it", subtree]);
     for query in ["holder src/a.py", "leases src/lib/", "history src/a.py"] {

@@ -463,3 +463,35 @@ fn ctrl_c_in_a_container_reaches_its_script_and_no_other_session() {
     assert!(terminal.expect("other=").contains("interrupted"));
     assert_eq!(terminal.expect("\r\n"), "143");
 }
+
+#[test]
+fn revoke_asks_before_a_watchdog_can_kill() {
+    let agent = SingleAgent::start("60s");
+    let Some(mut terminal) = Terminal::open(&agent) else { return };
+    let ask = |terminal: &mut Terminal, holder: &str| {
+        terminal.type_keys("leasehold revoke x --reason r; echo co\"\"de=$?\n");
+        terminal.expect(&format!("warning: {holder} has a watchdog"));
+        terminal.expect("[y/N]");
+    };
+    let first = agent.hold("x", "first", &[]);
+    ask(&mut terminal, "first");
+    terminal.type_keys("\n");
+    assert_eq!(terminal.expect_number("code="), 1);
+    assert_eq!(agent.json(&["holder", "x"])["revoked"], false);
+
+    // The answer is not for a holder that has come since the question.
+    ask(&mut terminal, "first");
+    first.signal(Signal::TERM);
+    let second = agent.hold("x", "second", &[]);
+    terminal.type_keys("y\n");
+    terminal.expect("has another holder by now");
+    assert_eq!(terminal.expect_number("code="), 1);
+
+    ask(&mut terminal, "second");
+    terminal.type_keys("y\n");
+    assert_eq!((terminal.expect_number("code="), second.wait().code), (0, 76));
+
+    let third = agent.hold("x", "third", &[]);
+    terminal.type_keys("leasehold revoke x --reason r --yes; echo co\"\"de=$?\n");
+    assert_eq!((terminal.expect_number("code="), third.wait().code), (0, 76));
+}

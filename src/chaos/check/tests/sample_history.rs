@@ -39,7 +39,7 @@ pub(crate) fn add_change(history: &mut History, index: u64, at: Duration, bits: 
             changed.lease_id == id(bits) && matches!(changed.change.kind, ChangeKind::Queued { .. })
         });
     let changed = LoggedChange {
-        change: Change { index, time: DateTime::UNIX_EPOCH, kind, set: None },
+        change: Change { index, time: DateTime::UNIX_EPOCH, kind, set: None, cause: None },
         set: None,
         program: format!("program-{bits}"),
         lease_id: id(bits),

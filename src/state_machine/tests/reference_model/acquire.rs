@@ -63,6 +63,7 @@ impl ReferenceModel {
             period_ms: a.period_ms,
             retry_failed: a.retry_failed,
             tick,
+            watchdog: a.watchdog,
         };
         let started_delay = self.lock_delays.iter().any(|(_, delay)| delay.lease_id == a.lease_id);
         let state = self.final_state(a.lease_id).or(started_delay.then_some(FinalState::Expired));

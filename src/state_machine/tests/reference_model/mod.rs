@@ -42,6 +42,7 @@ pub(super) struct ModelLease {
     period_ms: u64,
     retry_failed: bool,
     tick: Option<u64>,
+    watchdog: Option<bool>,
 }
 
 /// Everything lives in vectors, in the order in which it came.
@@ -205,6 +206,7 @@ impl ReferenceModel {
             owner: waiter.owner,
             reason,
             set: waiter.set,
+            cause: None,
         });
     }
 
@@ -246,6 +248,7 @@ impl ReferenceModel {
             reason,
             exit_code,
             set,
+            cause: None,
         });
         if let Some(run) = run {
             let duration = Some(wall.saturating_sub(run.start));
@@ -373,7 +376,7 @@ impl ReferenceModel {
             Command::Expire { targets, .. } if targets.len() > 512 => {
                 Outcome::Refused(CommandError::ExpireTooLong { count: targets.len() as u64 })
             }
-            Command::Expire { targets, .. } => self.expire((index, wall), targets, out),
+            Command::Expire { targets, causes, .. } => self.expire((index, wall), targets, causes, out),
             Command::Transfer { lease_id: id, to, attempt } => {
                 let Some(lease) = self.find(*id) else {
                     let state = self.final_state(*id);
@@ -489,12 +492,14 @@ impl ReferenceModel {
         &mut self,
         (index, wall): (u64, u64),
         targets: &[(LeaseId, Option<Token>)],
+        causes: &[ExpiryCause],
         out: &mut Vec<Event>,
     ) -> Outcome {
         let (mut count, mut affected, mut of_sets) = (0, vec![], vec![]);
         let waiters = targets.iter().filter(|(_, token)| token.is_none());
         let holders = targets.iter().filter(|(_, token)| token.is_some());
         for (id, token) in waiters.chain(holders) {
+            let next_event = out.len();
             let delay = self.lock_delays.iter().find(|(_, d)| d.lease_id == *id && Some(d.key) == *token);
             match (self.find(*id).cloned(), delay.cloned()) {
                 (Some(lease), _) if lease.token != *token => continue,
@@ -517,6 +522,10 @@ impl ReferenceModel {
                     affected.push((name, chosen));
                 }
                 (None, None) => continue,
+            }
+            if let Event::Ended { cause, .. } | Event::LeftQueue { cause, .. } = &mut out[next_event] {
+                *cause =
+                    targets.iter().zip(causes).rfind(|(target, _)| target.0 == *id).map(|(_, cause)| *cause);
             }
             count += 1;
         }

@@ -86,6 +86,8 @@ impl ReferenceModel {
             age: Duration::ZERO,
             set: lease.set_info(name),
             waiter_ahead: None,
+            watchdog: lease.watchdog,
+            expires_in: None,
         }
     }
 

@@ -1,5 +1,6 @@
 //! Tests of each rule as a short scenario, and of the limits.
 
+mod diagnosis;
 mod runs;
 mod sets;
 mod sharing;
@@ -123,7 +124,7 @@ impl Scenario {
 
     fn expire(&mut self, targets: &[(u128, Option<u64>)]) -> Outcome {
         let targets = targets.iter().map(|(n, at)| (id(*n), at.map(token))).collect();
-        self.apply(Command::Expire { term: 1, targets })
+        self.apply(Command::Expire { term: 1, targets, causes: vec![] })
     }
 
     fn holds(&self, n: u128) -> bool {
@@ -251,7 +252,7 @@ fn lease_id_in_use_is_refused_to_other_agents_and_for_other_names() {
 #[test]
 fn expire_needs_the_right_term_lease_id_and_token() {
     let mut scenario = Scenario::with_queue(2);
-    let other_term = Command::Expire { term: 0, targets: vec![(id(1), Some(token(1)))] };
+    let other_term = Command::Expire { term: 0, targets: vec![(id(1), Some(token(1)))], causes: vec![] };
     assert_eq!(scenario.apply(other_term), Outcome::WrongTerm { entry_term: 1 });
     assert_eq!(
         scenario.expire(&[(1, None), (1, Some(2)), (2, Some(1)), (9, Some(1))]),

@@ -95,7 +95,7 @@ fn failed_run_is_repeated_only_if_wanted_and_does_not_start_a_period() {
     let token = scenario.token_of(2).unwrap();
     scenario.apply_at(
         START + 2 * HOUR,
-        Command::Expire { term: 1, targets: vec![(id(2), Some(super::token(token)))] },
+        Command::Expire { term: 1, targets: vec![(id(2), Some(super::token(token)))], causes: vec![] },
     );
     assert_eq!((scenario.last_run().agent, scenario.last_run().exit_code), (agent(2), None));
     assert_ran(&scenario.acquire_at(START + 3 * HOUR, run(3)), 2);
@@ -283,8 +283,8 @@ fn wrong_wall_clock_costs_one_tick_at_most() {
 #[test]
 fn nothing_needs_the_new_format_before_all_members_know_it() {
     let command = Command::Acquire(late_run(1, HOUR));
-    assert_eq!(crate::codec::encode(&command.clone().for_version(|| 4))[0], 4);
-    assert_eq!(crate::codec::encode(&command.for_version(|| 1))[0], 1);
+    assert_eq!(crate::codec::encode(&command.clone().for_version(4))[0], 4);
+    assert_eq!(crate::codec::encode(&command.for_version(1))[0], 1);
     let mut scenario = Scenario::new();
     scenario.acquire_at(START, run(1));
     scenario.end_run_at(START, 1, Some(0));
@@ -306,7 +306,8 @@ fn with_expired_run(version: u8) -> Scenario {
 impl Scenario {
     fn expire_at(&mut self, at: u64, n: u128) {
         let token = self.table.holder(&name("orders")).filter(|_| self.holds(n)).map(|view| view.lease.token);
-        let expired = self.apply_at(at, Command::Expire { term: 1, targets: vec![(id(n), token)] });
+        let expired =
+            self.apply_at(at, Command::Expire { term: 1, targets: vec![(id(n), token)], causes: vec![] });
         assert_eq!(expired, Outcome::Expired { count: 1 });
     }
 }
@@ -369,6 +370,6 @@ fn run_that_was_released_or_has_an_older_format_can_not_be_named() {
 fn log_of_an_older_format_gets_neither_new_field() {
     let request = Command::Acquire(Acquire { needs_durable_voters: true, ..attempt(2, 1) });
     let plain = Acquire { lease_id: id(2), ..run(1) };
-    assert_eq!(request.clone().for_version(|| EXACT_RUNS_VERSION - 1), Command::Acquire(plain));
-    assert_eq!(request.for_version(|| EXACT_RUNS_VERSION), Command::Acquire(attempt(2, 1)));
+    assert_eq!(request.clone().for_version(EXACT_RUNS_VERSION - 1), Command::Acquire(plain));
+    assert_eq!(request.for_version(EXACT_RUNS_VERSION), Command::Acquire(attempt(2, 1)));
 }

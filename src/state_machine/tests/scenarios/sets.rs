@@ -115,7 +115,7 @@ fn set_does_not_take_a_name_from_the_holder_that_returns_for_it() {
     let returned = Acquire { owner: delayed.owner.clone(), ..all(4, &["b"]) };
     let mut scenario = Scenario::with_sets([all(1, &["a"]), delayed, all(3, &["a", "b"]), returned]);
     let targets = vec![(id(1), Some(token(1))), (id(2), Some(token(2)))];
-    scenario.apply(Command::Expire { term: 1, targets });
+    scenario.apply(Command::Expire { term: 1, targets, causes: vec![] });
     assert_eq!(scenario.holding(), [4]);
 }
 

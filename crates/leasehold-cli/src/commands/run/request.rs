@@ -94,6 +94,9 @@ impl RequestedNames {
         let request = self.subtrees.iter().fold(request, |request, root| request.subtree(root.as_str()));
         // The next holder must not get a revoked lease before the command is gone, so only `run` releases it.
         let mut request = request.mode(mode(args)).program(program).manual_release();
+        if cfg!(target_os = "linux") {
+            request = request.external_watchdog();
+        }
         if let Some(ttl) = args.ttl {
             request = request.ttl(ttl);
         }

@@ -8,6 +8,7 @@
 
 mod queue_watch;
 mod set_turns;
+mod short_turns;
 
 use std::{
     fmt,
@@ -20,11 +21,12 @@ use tokio_util::sync::CancellationToken;
 use self::{
     queue_watch::{QueueWatch, QueueWatches},
     set_turns::SetTurns,
+    short_turns::{SHORT_TURN, ShortTurns},
 };
 use super::{ClusterHandle, Lease};
 use crate::{
     error::ReadError,
-    runtime,
+    runtime::{self, Stopwatch},
     state_machine::{WAITER_METADATA_BYTES_MAX, WaiterInfo},
     types::{
         AgentName, Name,
@@ -57,7 +59,10 @@ type WaiterTest = dyn Fn(&WaiterInfo) -> bool + Send + Sync;
 /// use leasehold::leases::Waiters;
 ///
 /// let take_turns = Waiters::any().after(Duration::from_secs(5));
-/// let return_to_main_site = Waiters::matching(|waiter| waiter.metadata == "site=main");
+///
+/// # let site = "backup";
+/// // A holder at the main site yields to nobody, not even to another replica there.
+/// let return_to_main_site = Waiters::matching(move |waiter| site != "main" && waiter.metadata == "main");
 /// ```
 #[derive(Clone)]
 pub struct Waiters {
@@ -82,7 +87,8 @@ impl Waiters {
     ///
     /// Beyond the first 256 waiters, the holder needs the permission to read all names that begin with its name.
     ///
-    /// Two holders that prefer each other take turns for ever. So prefer only waiters that are *better* than this process.
+    /// Two holders that prefer each other take turns for ever, with a warning in the log. So prefer only waiters that are *better* than
+    /// this process.
     #[must_use]
     pub fn matching(test: impl Fn(&WaiterInfo) -> bool + Send + Sync + 'static) -> Self {
         Self { test: Some(Arc::new(test)), ..Self::any() }
@@ -124,6 +130,7 @@ impl fmt::Debug for Waiters {
 pub(super) struct Yields {
     watches: QueueWatches,
     turns: SetTurns,
+    short_turns: ShortTurns,
 }
 
 impl Yields {
@@ -182,8 +189,11 @@ impl Lease {
 impl Yielding {
     /// Waits for a fitting waiter, and recalls the lease. Returns earlier if the agent or client stops.
     async fn recall_for_waiter(&self, cluster: &ClusterHandle, name: &Name) {
+        let short_turns = &cluster.context.renewer.yields.short_turns;
+        let earlier_short_turns = short_turns.take(name);
         runtime::sleep(self.waiters.holding_time_min).await;
 
+        let recallable = Stopwatch::start();
         let mut watch = QueueWatch::new(cluster, name);
         let mut last_tested = None;
         while watch.changed(last_tested).await {
@@ -193,6 +203,9 @@ impl Yielding {
             if waiter.set.is_some() {
                 SetTurns::begin(cluster, name, waiter.queued_at);
             } else if self.waiters.test.is_some() {
+                if recallable.elapsed() < SHORT_TURN {
+                    short_turns.add(name, earlier_short_turns, &waiter.agent);
+                }
                 self.successor.get_or_init(|| waiter.agent);
             }
             return self.recall.cancel();

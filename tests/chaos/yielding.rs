@@ -14,7 +14,7 @@ use leasehold::{
     leases::Waiters,
 };
 
-use crate::{MS, S};
+use crate::{MS, S, recorded_log::RecordedLog};
 
 const NAME: &str = "db";
 const TTL: Duration = Duration::from_secs(10);
@@ -136,6 +136,45 @@ fn first_waiter_gets_the_name_if_the_preferred_one_has_gone() {
         assert_eq!(holder(&agent).await, "agent-1");
     };
     Sim::builder().run(script).unwrap();
+}
+
+/// The warnings of two replicas with these proposals, which hold the name until it is recalled, and ask again after the pause.
+fn warnings_of_turns(proposals: [&'static str; 2], waiters: Waiters, pause: Duration) -> Vec<String> {
+    let script = async move |sim: Sim| {
+        let log = RecordedLog::start();
+        for (index, proposal) in proposals.into_iter().enumerate() {
+            let (agent, waiters, timer) = (sim.ready(index).await, waiters.clone(), sim.clone());
+            drop(sim.spawn_on(index, async move {
+                loop {
+                    let request = agent.lease(NAME).metadata(proposal).yield_to(waiters.clone());
+                    request.acquire().await.unwrap().recalled().await;
+                    timer.sleep(pause).await;
+                }
+            }));
+        }
+        sim.sleep(15 * (S + pause)).await;
+        log.take("keeps moving")
+    };
+    Sim::builder().run(script).unwrap().value
+}
+
+#[test]
+fn holders_that_prefer_each_other_warn_once_each() {
+    for pause in [Duration::ZERO, 3 * S] {
+        let warnings = warnings_of_turns(["main", "main"], main_site(), pause);
+        assert_eq!(warnings.len(), 2, "{warnings:?}");
+        for text in ["WARN", "\"db\"", "now \"agent-", "better than this process"] {
+            assert!(warnings.iter().all(|warning| warning.contains(text)), "{warnings:?}");
+        }
+    }
+}
+
+#[test]
+fn intended_turns_get_no_warning() {
+    assert_eq!(warnings_of_turns(["main", "backup"], main_site(), Duration::ZERO), [""; 0]);
+    assert_eq!(warnings_of_turns(["main", "main"], Waiters::any(), Duration::ZERO), [""; 0]);
+    // As with a preferred job that comes now and then.
+    assert_eq!(warnings_of_turns(["main", "main"], main_site(), 8 * S), [""; 0]);
 }
 
 #[test]

@@ -21,7 +21,7 @@ def yield_options(yield_to: YieldTo, yield_after: Duration) -> dict[str, Any]:
     if not isinstance(yield_to, bool) and (not callable(yield_to) or inspect.iscoroutinefunction(yield_to)):
         raise TypeError(
             "`yield_to` is True for any waiter, or a plain function that tests a waiter, "
-            'such as `lambda waiter: waiter.agent == "main"`'
+            'such as `lambda waiter: waiter.agent == "replica-0"`'
         )
 
     holding_time = seconds(yield_after)

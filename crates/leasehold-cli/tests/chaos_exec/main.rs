@@ -234,9 +234,12 @@ fn pass_warns_of_a_dead_scheduler_of_killed_processes_and_of_untested_windows() 
     let Some(run) = follow(run, &["round 1", "quiet", "get SIGTERM"]) else { return };
     let output = run.wait();
     output.assert(0, &[]);
-    for text in
-        ["warning: \"scheduler\" expired", "give --restart instead of a loop", "give --service-faults"]
-    {
+    for text in [
+        "warning: \"scheduler\" expired",
+        "give --restart instead of a loop",
+        "embedded database, sleep",
+        "only if the storage is a server",
+    ] {
         assert!(output.stdout.contains(text), "{text:?} is missing in {output:?}");
     }
 }

@@ -14,6 +14,8 @@ const NAMES_MAX: usize = 10_000;
 const UNGROUPED_MAX: usize = 8;
 /// Further groups share one row.
 const ROWS_MAX: usize = 20;
+/// With fewer released names, a group may be a few jobs that rest between their runs.
+const FINISHED_TASKS_MIN: usize = 10;
 const OTHERS: &str = "other names";
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -159,12 +161,32 @@ impl Names {
         self.states.values().filter_map(|state| Some(state.vacancy.as_ref()?.0)).max()
     }
 
-    /// The labels of the names that are still vacant, or that only their own replica has ever got back.
+    /// The labels of the names that are still vacant, or that only their own replica has ever got back. Without the names of tasks:
+    /// a holder may have finished its task before it lost the lease, and then nobody asks for that name again.
     pub(super) fn without_takeover(&self) -> Vec<String> {
-        let names = self.states.iter().filter(|(_, state)| {
-            state.vacancy.is_some() || state.was_vacant && !state.is_personal && state.counts.takeovers == 0
+        let tasks = self.groups_of_tasks();
+        let names = self.states.iter().filter(|(name, state)| {
+            let lacks_takeover = state.vacancy.is_some()
+                || state.was_vacant && !state.is_personal && state.counts.takeovers == 0;
+            lacks_takeover && !tasks.contains(group_of(name))
         });
         rows(names.collect(), Counts::default()).into_iter().map(|(label, _)| label).collect()
+    }
+
+    /// The groups in which the holders have released most names of their own accord, and left them free. Shards stay held.
+    fn groups_of_tasks(&self) -> BTreeSet<&str> {
+        let mut groups: BTreeMap<&str, (usize, usize)> = BTreeMap::new();
+        for (name, state) in &self.states {
+            let (finished, others) = groups.entry(group_of(name)).or_default();
+            if state.holders == 0 && state.vacancy.is_none() {
+                *finished += 1;
+            } else {
+                *others += 1;
+            }
+        }
+
+        groups.retain(|_, (finished, others)| *finished >= FINISHED_TASKS_MIN && finished > others);
+        groups.into_keys().collect()
     }
 
     pub(super) fn rows(&self) -> Vec<(String, Counts)> {
@@ -236,6 +258,24 @@ mod tests {
         record.inject(Kind::Stop, 1);
         record.add_end(5, End::Other("released".to_owned()));
         assert_eq!(record.names.without_takeover(), ["scheduler"]);
+    }
+
+    #[test]
+    fn task_needs_no_takeover_but_a_shard_or_one_of_a_few_jobs_does() {
+        let mut record = Record::new(2);
+        let mut tokens = 1..;
+        for (group, released, held) in [("tasks", 10, 5), ("jobs", 3, 0), ("shards", 10, 20)] {
+            for number in 0..=released + held {
+                let token = tokens.next().unwrap();
+                grant(&mut record, token, &format!("{group}/{number}"), "replica-1");
+                if number == 0 {
+                    record.add_end(token, End::Expired);
+                } else if number <= released {
+                    record.add_end(token, End::Other("released".to_owned()));
+                }
+            }
+        }
+        assert_eq!(record.names.without_takeover(), ["jobs/0", "shards/0"]);
     }
 
     #[test]

@@ -47,7 +47,7 @@ impl Trial<'_> {
                 ),
                 (
                     !args.service_faults,
-                    "the program holds its leases only briefly: give --service and --service-faults, which waits for a holder's request",
+                    "the program holds its leases only briefly: let it hold them longer; if its storage is a server, give --service and --service-faults, which waits for a holder's request",
                 ),
                 (
                     args.service_faults,
@@ -98,16 +98,15 @@ impl Trial<'_> {
         }
 
         let args = self.args;
-        let remedy = match args.service {
-            None => "run the program's storage with --service, and give --service-faults",
-            Some(_) if !args.service_faults => "give --service-faults",
-            Some(_) if args.replicas == 2 => "give --replicas 3, so that a majority can pass a lease on",
-            Some(_) if self.outcomes.contains(&Outcome::Undelivered) => {
-                "let the service keep its connections"
-            }
-            Some(_) => {
-                "let the holders write to the host \"service\" over TCP or UDP, and raise --grants-within if they seldom write or take over slowly"
-            }
+        let remedy = if !args.service_faults {
+            // A run can't tell where the program stores its data. A service may only send it requests.
+            "for files or an embedded database, sleep between the check and the write; only if the storage is a server, run it with --service and give --service-faults"
+        } else if args.replicas == 2 {
+            "give --replicas 3, so that a majority can pass a lease on"
+        } else if self.outcomes.contains(&Outcome::Undelivered) {
+            "let the service keep its connections"
+        } else {
+            "let the holders write to the host \"service\" over TCP or UDP, and raise --grants-within if they seldom write or take over slowly"
         };
         self.warn(&format!(
             "no write was delayed, so short windows between a check and a write were not tested; {remedy}"

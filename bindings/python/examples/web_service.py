@@ -4,8 +4,9 @@
     curl --retry 10 -H 'Idempotency-Key: 1' -d 'hello' http://127.0.0.1:8001/notes
     curl http://127.0.0.1:8002/notes
 
-Replica 0 writes whenever it runs. If it stops, dies or is paused, another replica takes over, and yields when replica 0
-is back. While no replica can write, the answer is 503. A write that is repeated with the same key has one effect.
+Replica 0 writes once it has run for 10 s. If it stops, dies or is paused, another replica takes over, and yields when
+replica 0 has run for that time again. While no replica can write, the answer is 503, also during a migration under
+`leasehold run notes.db`. A write that is repeated with the same key has one effect.
 
 On Linux, the watchdog kills a writer that is paused for most of its ttl, so run each replica under a supervisor.
 """
@@ -17,6 +18,7 @@ import signal
 import sqlite3
 import sys
 import threading
+import time
 import urllib.request
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
@@ -28,7 +30,12 @@ import leasehold
 
 FILE = "data/notes.db"
 ELECTION = "notes.db"
+# Only one replica: two that prefer each other would take turns for ever.
 PREFERRED = "replica-0"
+# The preferred replica campaigns only after this time. So a release that crashes soon after each start never writes.
+PROBATION_SECONDS = 10
+# Marks a write that a replica has forwarded. Not `Via`, which every proxy adds.
+FORWARDED = "Notes-Forwarded"
 FORWARD_SECONDS = 3
 NOTE_BYTES_MAX = 1 << 20
 TABLES = """
@@ -76,6 +83,20 @@ class Writer:
                 raise
 
 
+def create_tables() -> None:
+    """Retries, because SQLite doesn't wait for its lock when several replicas switch a new file to WAL."""
+    while True:
+        try:
+            with closing(sqlite3.connect(FILE)) as db:
+                db.executescript(TABLES)
+            return
+        except sqlite3.OperationalError as error:
+            if "database is locked" not in str(error):
+                raise
+            logging.info("waiting for the lock of %s", FILE)
+            time.sleep(0.1)
+
+
 def insert_note(db: sqlite3.Connection, token: int, key: str | None, text: str) -> bool:
     """Returns false if a leader with a larger token has written: without a watchdog, this process may have paused."""
     with db:
@@ -89,6 +110,9 @@ def insert_note(db: sqlite3.Connection, token: int, key: str | None, text: str) 
 
 def write_when_elected(agent: leasehold.Agent, url: str, writer: Writer) -> None:
     """Campaigns, and again after each loss or yield. An error that never passes, such as `Rejected`, ends the loop."""
+    if agent.name == PREFERRED:
+        time.sleep(PROBATION_SECONDS)
+
     campaign = agent.election(ELECTION).campaign(
         url, watchdog=sys.platform == "linux", yield_to=lambda waiter: waiter.agent == PREFERRED
     )
@@ -102,6 +126,8 @@ def write_when_elected(agent: leasehold.Agent, url: str, writer: Writer) -> None
 
 
 class Server(ThreadingHTTPServer):
+    request_queue_size = 1024  # with the default of 5, a burst of callers gets its connections reset
+
     def __init__(self, port: int, agent: leasehold.Agent) -> None:
         super().__init__(("127.0.0.1", port), Handler)
         self.url = f"http://127.0.0.1:{port}/notes"
@@ -140,13 +166,16 @@ class Handler(BaseHTTPRequestHandler):
 
     def forward(self, key: str | None, body: bytes) -> bool:
         """Sends the write to the leader, but only once: two replicas can take each other for the leader."""
-        if "Via" in self.headers:
+        if FORWARDED in self.headers:
             return False
         leader = self.server.agent.election(ELECTION).leader()
-        if leader is None or leader.proposal.decode() == self.server.url:
+        url = "" if leader is None else leader.proposal.decode(errors="replace")
+
+        # A holder without a URL is no replica, but for example a migration.
+        if not url.startswith("http://") or url == self.server.url:
             return False
 
-        request = urllib.request.Request(leader.proposal.decode(), body, {"Via": f"1.1 {self.server.agent.name}"})
+        request = urllib.request.Request(url, body, {FORWARDED: "1"})
         if key is not None:
             request.add_header("Idempotency-Key", key)
         without_proxy = urllib.request.build_opener(urllib.request.ProxyHandler({}))
@@ -173,8 +202,7 @@ def main() -> None:
     agent = leasehold.Agent(
         f"replica-{number}", listen=agents[number], founders=agents, data_dir=f"data/replica-{number}"
     )
-    with closing(sqlite3.connect(FILE)) as db:
-        db.executescript(TABLES)
+    create_tables()
 
     server = Server(8000 + number, agent)
     threading.Thread(target=server.serve_forever, daemon=True).start()

@@ -1,28 +1,35 @@
 //! Three replicas of a web service share one SQLite file. Every replica answers reads. Only the elected leader writes, and the others
-//! redirect writes to it. When it stops or is cut off, another replica takes over. When replica 0 is back, the writer moves there.
+//! forward writes to it. When it stops or is cut off, another replica takes over. When replica 0 has run for a while, the writer moves there.
 
 use std::{
     env,
     error::Error,
+    io,
     path::{Path, PathBuf},
     sync::{Arc, Mutex},
+    thread,
     time::Duration,
 };
 
 use axum::{
     Router,
+    body::Body,
     extract::State,
-    http::{HeaderMap, StatusCode},
-    response::{IntoResponse, Redirect, Response},
+    http::{HeaderMap, Request, StatusCode},
     routing::get,
 };
+use hyper_util::{
+    client::legacy::{Client, connect::HttpConnector},
+    rt::TokioExecutor,
+};
 use leasehold::{Agent, Token, elections::Leadership, errors::AcquireError, leases::Waiters};
-use rusqlite::Connection;
+use rusqlite::{Connection, ErrorCode};
 use tokio::{
     net::TcpListener,
     signal,
     sync::{mpsc, oneshot},
     task::block_in_place,
+    time::{sleep, timeout},
 };
 use tracing_subscriber::{
     filter::{LevelFilter, Targets},
@@ -34,10 +41,21 @@ mod tests;
 
 /// The leader of the election with this name may write to the file.
 const ELECTION: &str = "notes.db";
-/// The other replicas hand the writing over to this one.
+/// The other replicas hand the writing over to this one. Only one: two that prefer each other would take turns for ever.
 const PREFERRED: &str = "replica-0";
+/// The preferred replica campaigns only after this time. So a release that crashes soon after each start never writes.
+const PROBATION: Duration = Duration::from_secs(10);
 /// How long a stop waits for the write that has begun.
 const GRACE_PERIOD: Duration = Duration::from_secs(10);
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(3);
+/// Marks a write that a replica has forwarded. Not `Via`, which every proxy adds.
+const FORWARDED: &str = "notes-forwarded";
+const KEY: &str = "idempotency-key";
+const TABLES: &str = "
+    PRAGMA journal_mode = WAL; -- so that a paused reader can't block the writer
+    CREATE TABLE IF NOT EXISTS note (text TEXT);
+    CREATE TABLE IF NOT EXISTS written (id TEXT PRIMARY KEY);
+    CREATE TABLE IF NOT EXISTS writer (token INTEGER);";
 
 type Failure = Box<dyn Error + Send + Sync>;
 
@@ -57,7 +75,7 @@ async fn main() -> Result<(), Failure> {
 
     let http = format!("127.0.0.1:800{number}");
     let replica = Replica::open(&agent, Path::new("data/notes.db"), format!("http://{http}/notes"))?;
-    let stop = async { signal::ctrl_c().await.unwrap_or_default() };
+    let stop = stop_signal()?;
     let server = axum::serve(TcpListener::bind(http).await?, replica.router()).with_graceful_shutdown(stop);
 
     // The writer ends by itself only after an error. Then this process exits, and its supervisor starts it again.
@@ -70,11 +88,27 @@ async fn main() -> Result<(), Failure> {
     result
 }
 
+/// Resolves at Ctrl-C, or at the SIGTERM of a supervisor.
+fn stop_signal() -> io::Result<impl Future<Output = ()>> {
+    #[cfg(unix)]
+    let mut terminate = signal::unix::signal(signal::unix::SignalKind::terminate())?;
+    #[cfg(windows)]
+    let mut terminate = signal::windows::ctrl_shutdown()?;
+
+    Ok(async move {
+        tokio::select! {
+            _ = signal::ctrl_c() => {}
+            _ = terminate.recv() => {}
+        }
+    })
+}
+
 #[derive(Clone)]
 struct Replica {
     agent: Agent,
     file: PathBuf,
     url: String,
+    http: Client<HttpConnector, Body>,
     reader: Arc<Mutex<Connection>>,
     /// The way to the writer, while this replica leads. Requests never touch the writer's connection or its leadership.
     writes: Arc<Mutex<Option<mpsc::Sender<Write>>>>,
@@ -91,14 +125,19 @@ struct Write {
 impl Replica {
     fn open(agent: &Agent, file: &Path, url: String) -> rusqlite::Result<Self> {
         let reader = Connection::open(file)?;
-        reader.execute_batch(
-            "PRAGMA journal_mode = WAL; -- so that a paused reader can't block the writer
-             CREATE TABLE IF NOT EXISTS note (text TEXT);
-             CREATE TABLE IF NOT EXISTS written (id TEXT PRIMARY KEY);
-             CREATE TABLE IF NOT EXISTS writer (token INTEGER);",
-        )?;
+
+        // SQLite doesn't wait for its lock when several replicas switch a new file to WAL.
+        while let Err(error) = reader.execute_batch(TABLES) {
+            if error.sqlite_error_code() != Some(ErrorCode::DatabaseBusy) {
+                return Err(error);
+            }
+            eprintln!("waiting for the lock of {}", file.display());
+            thread::sleep(Duration::from_millis(100));
+        }
+
         let reader = Arc::new(Mutex::new(reader));
-        Ok(Self { agent: agent.clone(), file: file.to_owned(), url, reader, writes: Arc::default() })
+        let http = Client::builder(TokioExecutor::new()).build_http();
+        Ok(Self { agent: agent.clone(), file: file.to_owned(), url, http, reader, writes: Arc::default() })
     }
 
     fn router(&self) -> Router {
@@ -107,6 +146,10 @@ impl Replica {
 
     /// Campaigns, and again after each loss or yield, until the agent stops. The others see the URL as its proposal.
     async fn write_when_elected(self) -> Result<(), Failure> {
+        if self.agent.name().as_str() == PREFERRED {
+            sleep(PROBATION).await;
+        }
+
         let mut election = self.agent.election(ELECTION)?;
         election = election.yield_to(Waiters::matching(|waiter| waiter.agent.as_str() == PREFERRED));
         if cfg!(target_os = "linux") {
@@ -142,6 +185,27 @@ impl Replica {
             }
         }
     }
+
+    /// Sends a write to the leader, and returns whether it has written. A client behind a proxy couldn't follow a redirect to it.
+    async fn forward(&self, headers: &HeaderMap, text: String) -> Result<bool, Failure> {
+        // This answer needs no network, and may be behind. So two replicas can take each other for the leader.
+        let Some(leader) = self.agent.holder_local(ELECTION)? else { return Ok(false) };
+        if headers.contains_key(FORWARDED) || leader.metadata == self.url {
+            return Ok(false);
+        }
+
+        // A holder without a URL is no replica, but for example a migration.
+        if !leader.metadata.starts_with(b"http://") {
+            return Ok(false);
+        }
+
+        let mut request = Request::post(&leader.metadata[..]).header(FORWARDED, "1");
+        if let Some(key) = headers.get(KEY) {
+            request = request.header(KEY, key);
+        }
+        let response = timeout(FORWARD_TIMEOUT, self.http.request(request.body(text.into())?)).await??;
+        Ok(response.status() == StatusCode::CREATED)
+    }
 }
 
 async fn read_notes(State(replica): State<Replica>) -> Result<String, (StatusCode, String)> {
@@ -153,24 +217,27 @@ async fn read_notes(State(replica): State<Replica>) -> Result<String, (StatusCod
     block_in_place(read).map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")))
 }
 
-async fn write_note(State(replica): State<Replica>, headers: HeaderMap, text: String) -> Response {
-    let id = headers.get("idempotency-key").map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned());
+async fn write_note(
+    State(replica): State<Replica>,
+    headers: HeaderMap,
+    text: String,
+) -> (StatusCode, &'static str) {
+    let id = headers.get(KEY).map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned());
     let (done, is_done) = oneshot::channel();
     let writes = replica.writes.lock().unwrap().clone();
     if let Some(writes) = writes
-        && writes.send(Write { id, text, done }).await.is_ok()
+        && writes.send(Write { id, text: text.clone(), done }).await.is_ok()
         && is_done.await.is_ok()
     {
-        return StatusCode::CREATED.into_response();
+        return (StatusCode::CREATED, "");
     }
 
-    // This answer needs no network, and may be behind. A replica that doesn't write any more redirects again, or refuses.
-    match replica.agent.holder_local(ELECTION) {
-        Ok(Some(leader)) if leader.metadata != replica.url => {
-            Redirect::temporary(&String::from_utf8_lossy(&leader.metadata)).into_response()
-        }
-        _ => (StatusCode::SERVICE_UNAVAILABLE, "no replica can write now; try again\n").into_response(),
+    match replica.forward(&headers, text).await {
+        Ok(true) => return (StatusCode::CREATED, ""),
+        Ok(false) => {}
+        Err(error) => eprintln!("a write has failed: {error}"),
     }
+    (StatusCode::SERVICE_UNAVAILABLE, "no replica can write now; try again\n")
 }
 
 /// Inserts a note, unless a write with this id has done so before. Returns false if a leader with a larger token has written: without

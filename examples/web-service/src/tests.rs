@@ -1,16 +1,14 @@
 //! Three replicas in one process, without sockets.
 
-use axum::{
-    body::{Body, to_bytes},
-    http::Request,
-};
+use axum::body::to_bytes;
 use leasehold::settings::{InProcessNetwork, Timing};
 use tower::ServiceExt as _;
 
 use super::*;
 
-fn service(agent: &Agent, file: &Path, url: String) -> Router {
-    let replica = Replica::open(agent, file, url).unwrap();
+/// The replica has no URL, so no other forwards writes to it.
+fn service(agent: &Agent, file: &Path) -> Router {
+    let replica = Replica::open(agent, file, String::new()).unwrap();
     tokio::spawn(replica.clone().write_when_elected());
     replica.router()
 }
@@ -53,7 +51,7 @@ async fn another_replica_writes_when_the_writer_is_cut_off_or_stopped() {
             .network(&network)
             .timing(Timing { ttl: Duration::from_secs(4), ..Timing::fast_lan() });
         let agent = agent.start_in_background().await.unwrap();
-        services.push(service(&agent, &file, format!("http://{address}/notes")));
+        services.push(service(&agent, &file));
         agents.push(agent);
     }
     let first = write(&services, &[0, 1, 2], "one").await;
@@ -84,7 +82,7 @@ async fn writer_keeps_its_lease_while_requests_saturate_the_service() {
     let ttl = Duration::from_secs(2);
     let agent = Agent::builder("only").listen("a:1").founders(["a:1"]).network(&InProcessNetwork::new(1));
     let agent = agent.timing(Timing { ttl, ..Timing::default() }).start().await.unwrap();
-    let services = [service(&agent, &dir.path().join("notes.db"), String::new())];
+    let services = [service(&agent, &dir.path().join("notes.db"))];
     write(&services, &[0], "first").await;
     let token = agent.holder(ELECTION).await.unwrap().unwrap().token;
 

@@ -26,6 +26,7 @@ const FAULT_TIME: Duration = Duration::from_secs(60);
 /// | [`fixed_membership`](Self::fixed_membership) | no | whether the membership never changes |
 /// | [`in_memory`](Self::in_memory) | no | whether the agents have no data directories |
 /// | [`discover`](Self::discover) | no | whether the agents find each other by a DNS name |
+/// | [`hints`](Self::hints) | no | whether the agents find each other by gossip |
 /// | [`timing`](Self::timing) | [`Timing::default`] | the timing of the cluster |
 /// | [`link_conditions`](Self::link_conditions) | [`LinkConditions::default`] | the conditions on all links |
 /// | [`disk_latency`](Self::disk_latency) | [`DiskLatency::default`] | the latency of all disks |
@@ -149,7 +150,6 @@ impl SimBuilder {
 
     /// Gives the agents and clients only [hints](crate::peers::Peers::hints), which follow the partitions, flap, and list strangers.
     /// One `init` forms the cluster; after [`start_no_agents`](Self::start_no_agents), the script has to call it.
-    #[cfg(feature = "test-support")]
     pub fn hints(mut self) -> Self {
         self.cluster.has_hints = true;
         self

@@ -173,7 +173,7 @@ def test_request_looks_only_at_own_leases_that_overlap_it() -> None:
             pytest.fail("a request has searched the names")
 
     class Holding:
-        mode, has_block, looks = _owners.Mode(False, None), False, 0
+        mode, looks = _owners.Mode(False, None), 0
 
         def __init__(self, token: int | None) -> None:
             self.token = token

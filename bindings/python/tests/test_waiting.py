@@ -15,7 +15,7 @@ from pathlib import Path
 import leasehold
 import pytest
 from conftest import LONG, answered_in_time, free_addresses, wait_for_waiters, wait_until, with_short_timeout
-from leasehold import Client, Lock
+from leasehold import Client, Lock, _owners
 from leasehold.testing import TestCluster
 
 WARNING = "which it already holds itself"
@@ -192,6 +192,36 @@ def test_only_leases_in_the_way_count(client: Client, other: Client, name: str) 
             assert "already holds" in str(timeout_error(client, name, permits=2))
         with ThreadPoolExecutor() as pool, pool.submit(permit.acquire).result():
             assert "already holds" not in str(timeout_error(client, name, permits=2))
+
+
+@pytest.mark.parametrize("options", [{"shared": True}, {"permits": 201}], ids=["shared", "permits"])
+def test_request_looks_at_few_of_many_own_leases_on_its_name(
+    client: Client, name: str, options: dict[str, object], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    lock = client.lock(name, ttl=LONG, **options)
+    held = [lock.acquire() for _ in range(200)]
+    looks = []
+    valid_token = _owners._Holding.valid_token
+    monkeypatch.setattr(_owners._Holding, "valid_token", lambda holding: looks.append(1) or valid_token(holding))
+
+    # The newest lease ends, and then the oldest.
+    for _ in range(20):
+        lock.acquire().release()
+        held.append(lock.acquire())
+        held.pop(0).release()
+    assert len(looks) < 40 * 30
+
+    assert "already holds" in str(timeout_error(client, name))
+
+
+def test_permit_waits_for_its_owner_only_if_that_has_all_permits(client: Client, other: Client, name: str) -> None:
+    lock = client.lock(name, permits=30, ttl=LONG)
+    held = [lock.acquire() for _ in range(30)]
+    assert "already holds" in str(timeout_error(client, name, permits=30))
+
+    held[20].release()
+    with ThreadPoolExecutor() as pool, pool.submit(other.lock(name, permits=30, ttl=LONG).acquire).result():
+        assert "already holds" not in str(timeout_error(client, name, permits=30))
 
 
 def test_lease_in_another_cluster_does_not_count(client: Client, name: str, tmp_path: Path) -> None:

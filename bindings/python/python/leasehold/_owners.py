@@ -6,6 +6,7 @@ An owner that asks for a lock which it holds waits for itself. `src/own_leases.r
 from __future__ import annotations
 
 import asyncio
+import math
 import threading
 import weakref
 from collections.abc import Iterator
@@ -18,6 +19,10 @@ if TYPE_CHECKING:
     from ._lease import Lease
 
 _PRUNE_AFTER_MIN = 64
+_SAMPLE_SIZE = 8
+"""How many of its own leases on one name a request looks at. One is enough, unless it is of another cluster."""
+_OUTER_BLOCKS = object()
+"""In place of a task, for the `with` blocks outside all tasks."""
 
 
 def current_thread() -> Any:
@@ -59,10 +64,11 @@ class Owner(NamedTuple):
 
     def record(self, lease: Lease, mode: Mode, *, has_block: bool) -> None:
         """Notes that the current owner has acquired the lease."""
-        holding = _Holding(weakref.ref(lease), mode, has_block)
+        holding = _Holding(weakref.ref(lease), mode)
+        task = _OUTER_BLOCKS if has_block and self.task is None else self.task
         holdings = _holdings.setdefault(self.thread(), _Holdings())
         for part in _parts(Names(tuple(lease.names), tuple(lease.subtrees))):
-            holdings.add(part, self.task, holding)
+            holdings.add(part, task, holding)
 
     def leases_in_the_way(
         self, names: Names, mode: Mode, *, blocks_thread: bool
@@ -87,17 +93,20 @@ class Owner(NamedTuple):
         """A call that blocks its thread also stops the other tasks of that thread. A `with` block around an event loop
         can't end while a task of that loop waits.
         """
-        if blocks_thread:
-            held = [holding for task in list(by_task) for holding in _keep_valid(by_task, task)]
-        else:
-            around_loop = [] if self.task is None else _keep_valid(by_task, None)
-            held = _keep_valid(by_task, self.task) + [holding for holding in around_loop if holding.has_block]
-        valid = [(token, each.mode) for each in held if (token := each.valid_token()) is not None]
-        has_room = mode.permits is not None and len(valid) < mode.permits
-        if has_room and all(other == mode for _, other in valid):
+        tasks = list(by_task) if blocks_thread else [self.task, _OUTER_BLOCKS]
+
+        # The cluster reports the oldest holders, so the other tokens would not be compared.
+        oldest: list[_Holding] = []
+        for task in tasks:
+            oldest += _keep_valid(by_task, task, _SAMPLE_SIZE)
+            if len(oldest) >= _SAMPLE_SIZE:
+                break
+
+        has_same_mode = all(holding.mode == mode for holding in oldest)
+        if mode.permits is not None and has_same_mode and _has_fewer_than(mode.permits, by_task, tasks):
             return []
         # A second shared lease waits only behind an exclusive request, and that waits for the first one.
-        return [token for token, _ in valid]
+        return [token for holding in oldest if (token := holding.valid_token()) is not None]
 
     def _describe(self, blocks_thread: bool) -> str:
         task = None if self.task is None or blocks_thread else self.task()
@@ -111,7 +120,6 @@ class Owner(NamedTuple):
 class _Holding(NamedTuple):
     lease: weakref.ref[Lease]
     mode: Mode
-    has_block: bool
 
     def valid_token(self) -> int | None:
         lease = self.lease()
@@ -127,12 +135,31 @@ def _parts(names: Names) -> list[_Part]:
     return [(name, False) for name in names.names] + [(root, True) for root in names.subtrees]
 
 
-def _keep_valid(by_task: _ByTask, task: object) -> list[_Holding]:
-    """The task's valid holdings. Forgets the others, so that no later request looks at them again."""
-    valid = [holding for holding in by_task.pop(task, ()) if holding.valid_token() is not None]
-    if valid:
-        by_task[task] = valid
+def _keep_valid(by_task: _ByTask, task: object, limit: float = math.inf) -> list[_Holding]:
+    """The task's oldest valid holdings. Forgets the ended ones among them, so that no request looks at those again."""
+    holdings = by_task.get(task, [])
+    valid: list[_Holding] = []
+    seen = 0
+    while seen < len(holdings) and len(valid) < limit:
+        if holdings[seen].valid_token() is not None:
+            valid.append(holdings[seen])
+        seen += 1
+
+    holdings[:seen] = valid
+    if not holdings:
+        by_task.pop(task, None)
     return valid
+
+
+def _has_fewer_than(count: int, by_task: _ByTask, tasks: list[object]) -> bool:
+    """Whether the tasks have fewer valid holdings. Looks at each holding only if their number can't tell."""
+    recorded = 0
+    for holdings in filter(None, map(by_task.get, tasks)):
+        # Otherwise a task that takes and releases its last permit would always reach the count.
+        while holdings and holdings[-1].valid_token() is None:
+            holdings.pop()
+        recorded += len(holdings)
+    return recorded < count or sum(len(_keep_valid(by_task, task)) for task in tasks) < count
 
 
 def _roots_above(name: str) -> Iterator[str]:
@@ -165,7 +192,7 @@ class _Holdings:
                 yield name, by_task
         if is_subtree:
             for below, by_task in list(self._below.get(name, {}).items()):
-                if any(_keep_valid(by_task, task) for task in list(by_task)):
+                if any(_keep_valid(by_task, task, 1) for task in list(by_task)):
                     yield below[0], by_task
                 else:
                     self._remove(below)

@@ -54,8 +54,9 @@ use crate::{
 
 /// The timeout for each agent.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long an agent may be silent until the next one is asked as well.
-const NEXT_AGENT_DELAY: Duration = Duration::from_millis(250);
+/// How long an agent may be silent until the next one is asked as well: at first, and at most. The delay doubles, so a
+/// hung agent costs little time, and a slow link or a busy fleet costs few connections.
+const NEXT_AGENT_DELAY: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(250));
 /// The timeout for the leader's answer to an agent that was found.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(300);
 /// The pause after all addresses have failed.
@@ -195,7 +196,7 @@ impl Connector {
                 );
             }
             // A slow name must not delay the others. It is looked up again for its connection.
-            let times = (NEXT_AGENT_DELAY.min(remaining / 4), ATTEMPT_TIMEOUT.min(remaining / 2));
+            let times = (NEXT_AGENT_DELAY.1.min(remaining / 4), ATTEMPT_TIMEOUT.min(remaining / 2));
             let Found { hosts, failure: why_none, .. } = self.search(transport, times, FIRST_WAVE).await;
             if hosts.is_empty() {
                 failure = failure.filter(|_| times.1 < SHORT_ATTEMPT).or(Some(self.unreachable(why_none)));
@@ -246,13 +247,34 @@ impl Connector {
         let mut without_leader: Option<(usize, StatusReport)> = None;
         let mut failure = None;
         let mut silent = Vec::new();
+        let mut patience = NEXT_AGENT_DELAY.0;
         loop {
             attempts.extend(others.next().map(|at| self.ask_agent(transport, hosts, at, timeout)));
             let has_more = !others.is_empty();
             let delay =
-                async { if has_more { runtime::sleep(NEXT_AGENT_DELAY).await } else { pending().await } };
+                async move { if has_more { runtime::sleep(patience).await } else { pending().await } };
             match runtime::select2(attempts.next(), delay).await {
-                Either::First(Some(Ok((at, status, true)))) => return Ok((at, status)),
+                Either::First(Some(Ok((at, status, true)))) => {
+                    let is_member =
+                        |host: &String| status.members.iter().any(|member| member.address == *host);
+                    if hosts[..at].iter().all(is_member) {
+                        return Ok((at, status));
+                    }
+
+                    // This address may have gone to another fleet, which must not win only because it is a little nearer.
+                    let earlier = async {
+                        while let Some(answer) = attempts.next().await {
+                            if let Ok((other, status, true)) = answer
+                                && other < at
+                            {
+                                return Some((other, status));
+                            }
+                        }
+                        None
+                    };
+                    let earlier = runtime::timeout(NEXT_AGENT_DELAY.1, earlier).await;
+                    return Ok(earlier.ok().flatten().unwrap_or((at, status)));
+                }
                 Either::First(Some(Ok((at, status, false)))) => {
                     let is_later = |(_, first): &(usize, StatusReport)| {
                         first.cluster.is_earlier_generation(status.cluster)
@@ -277,7 +299,7 @@ impl Connector {
                         _ => self.unreachable(list_failures(silent)),
                     });
                 }
-                Either::Second(()) => {}
+                Either::Second(()) => patience = (2 * patience).min(NEXT_AGENT_DELAY.1),
             }
         }
     }

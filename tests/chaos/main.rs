@@ -66,6 +66,7 @@ mod bootstrap;
 mod cancellation;
 mod clients;
 mod cluster;
+mod connecting;
 mod copied_disks;
 mod deployment;
 #[path = "../common/effort.rs"]

@@ -251,8 +251,8 @@ impl LeaseRequest {
     /// so does one whose forked child lives on. An `exec` counts as the end.
     ///
     /// An agent of the same cluster and user on this machine notices the end. Without one, the next agent or client that starts here does.
-    /// That needs Linux, and the cargo feature `ends-with-process`, which `tls` includes. Where it can't work, the lease lasts for its
-    /// ttl, and one warning says why. [Containers share a folder](crate::guide::leases#ending-a-lease-with-its-process).
+    /// That needs Linux. Where it can't work, the lease lasts for its ttl, and one warning says why.
+    /// [Containers share a folder](crate::guide::leases#ending-a-lease-with-its-process).
     ///
     /// # Hazards
     ///

@@ -48,7 +48,6 @@ pub(super) fn encode_header(file: FileId) -> Vec<u8> {
     header
 }
 
-#[cfg(any(all(target_os = "linux", feature = "ends-with-process"), feature = "test-support"))]
 pub(super) fn encode_entry(entry: Entry) -> Vec<u8> {
     [entry.cluster.to_bits().to_le_bytes(), entry.lease.to_bits().to_le_bytes()].concat()
 }

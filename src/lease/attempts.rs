@@ -30,6 +30,9 @@ const PAUSE_DOUBLINGS_MAX: usize = 3;
 /// An attempt with less time may fail only for that. The error then names the failure of an attempt before.
 pub(crate) const SHORT_ATTEMPT: Duration = Duration::from_millis(200);
 
+/// Silence for less time doesn't outweigh a leader that has said why it waits: on a loaded machine, an answer can take that long.
+const SHORT_SILENCE: Duration = Duration::from_secs(2);
+
 /// At the end of a request's time, its attempts end, too. They get this long to say whether they were sent.
 const LAST_RESULTS_TIME: Duration = Duration::from_millis(50);
 
@@ -134,8 +137,15 @@ impl<'a> Attempts<'a> {
     }
 
     fn note_failure(&mut self, failure: &RequestError) {
-        self.repeated |= matches!(failure, RequestError::Unknown(_));
-        if self.last_failure.is_none() || self.deadline.last_remaining() >= SHORT_ATTEMPT {
+        let is_unanswered = matches!(failure, RequestError::Unknown(_));
+        self.repeated |= is_unanswered;
+
+        let time_min = match &self.last_failure {
+            None => Duration::ZERO,
+            Some(last) if last.cause == Cause::OlderLeases && is_unanswered => SHORT_SILENCE,
+            Some(_) => SHORT_ATTEMPT,
+        };
+        if self.deadline.last_remaining() >= time_min {
             self.last_failure = Some(failure.cause().with(failure));
             self.has_heard_of_no_majority |= failure.cause() == Cause::NoMajority;
         }
@@ -245,6 +255,17 @@ mod tests {
         attempts.note_failure(&RequestError::Unavailable("not connected in time".into()));
         let failure = attempts.timeout_error("no agent", &[]);
         assert!(failure.to_string().contains("not permitted"), "{failure}");
+    }
+
+    #[test]
+    fn short_silence_does_not_hide_why_the_leader_waits() {
+        let waits = || RequestError::Unavailable(Cause::OlderLeases.with("older leases"));
+        let error = error_after(&[waits(), RequestError::Unknown("no answer".into())]);
+        assert!(matches!(error, RequestError::Unknown(_)), "{error}");
+        assert_eq!(error.cause(), Cause::OlderLeases);
+
+        let error = error_after(&[waits(), RequestError::Unavailable("not reachable".into())]);
+        assert_eq!(error.cause(), Cause::NoMajority);
     }
 
     #[test]

@@ -14,7 +14,7 @@
 //! Plain waiters for one name never pass each other. If the second one closes a circle, the first one is on the circle too, and
 //! goes first.
 //!
-//! The rule is applied to a request when it arrives, and when something that overlaps it ends. A new waiter can also close a
+//! The rule is applied to a request when it arrives, and when something that overlaps it ends (`turns.rs`). A new waiter can also close a
 //! circle for others: then it is applied to the waiters that the new one waits for. A circle that a grant closes doesn't count,
 //! because a program that takes its leases one after another has no waiter at that moment.
 //!

@@ -14,9 +14,9 @@
 //! Plain waiters for one name never pass each other. If the second one closes a circle, the first one is on the circle too, and
 //! goes first.
 //!
-//! The rule is applied to a request when it arrives, and when something that overlaps it ends (`turns.rs`). A new waiter can also close a
-//! circle for others: then it is applied to the waiters that the new one waits for. A circle that a grant closes doesn't count,
-//! because a program that takes its leases one after another has no waiter at that moment.
+//! The rule is applied to a request when it arrives, and when something that overlaps it ends (`turns.rs`). A new waiter can
+//! also close a circle for others: then it is applied to the waiters that the new one waits for. A circle that a grant closes
+//! doesn't count, because a program that takes its leases one after another has no waiter at that moment.
 //!
 //! # Why programs that take plain names in one order never deadlock
 //!
@@ -126,6 +126,9 @@ impl LeaseTable {
             return false;
         }
 
+        // A new request is no waiter yet. If it is the first of its program, barriers may wait for it.
+        let respects_barriers = self.programs.has_waiters(&demand.program);
+
         let is_for_set = demand.plain_name().is_none();
         let mut goal = Goal { program: &demand.program, waiters: BTreeSet::from([demand.lease_id]) };
         for waiter in ahead {
@@ -133,7 +136,9 @@ impl LeaseTable {
             if goal.waiters.contains(&from) {
                 continue;
             }
-            if self.programs.is_barrier(from) || last.rules_out(from, is_for_set, &goal) {
+            if (respects_barriers && self.programs.is_barrier(from))
+                || last.rules_out(from, is_for_set, &goal)
+            {
                 return false;
             }
 

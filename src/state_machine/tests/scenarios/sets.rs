@@ -217,6 +217,18 @@ fn set_passes_a_former_barrier_once_that_waits_for_its_program() {
 }
 
 #[test]
+fn first_request_of_a_program_passes_a_barrier_that_waits_for_that_program() {
+    for names in [&["b"][..], &["b", "d"]] {
+        let mut scenario = Scenario::with_sets([all(1, &["a"]), all(2, &["a", "b"]), all(3, &["b", "c"])]);
+        scenario.table.raise_version(FORMAT_VERSION);
+        scenario.end(3);
+
+        scenario.ask(Acquire { wait: false, ..of_program(1, all(4, names)) });
+        assert_eq!(scenario.holding(), [1, 4], "{names:?}");
+    }
+}
+
+#[test]
 fn grant_that_closes_a_circle_through_a_barrier_lets_the_rest_of_the_line_pass() {
     let mut scenario = Scenario::with_sets([all(1, &["a", "b"]), all(2, &["a", "c"]), all(3, &["b", "c"])]);
     scenario.table.raise_version(FORMAT_VERSION);

@@ -19,7 +19,7 @@ use crate::{
     will::{Entry, Slot},
 };
 
-/// No slots are freed below this number.
+/// The least number of additions between two sweeps.
 const SWEEP_MIN: usize = 64;
 
 /// See the module's documentation.
@@ -29,7 +29,8 @@ pub(super) struct WillSlots(Mutex<State>);
 #[derive(Default)]
 struct State {
     slots: BTreeMap<LeaseId, UsedSlot>,
-    sweep_at: usize,
+    /// Also counts those that got no slot, so that a full will is swept, too.
+    additions_until_sweep: usize,
 }
 
 struct UsedSlot {
@@ -65,8 +66,9 @@ impl WillSlots {
 
     fn sweep(&self, renewer: &Renewer, now: Moment) {
         let mut unused: Vec<LeaseId> = {
-            let state = lock(&self.0);
-            if state.slots.len() < state.sweep_at.max(SWEEP_MIN) {
+            let mut state = lock(&self.0);
+            if state.additions_until_sweep > 0 {
+                state.additions_until_sweep -= 1;
                 return;
             }
             state.slots.keys().copied().collect()
@@ -83,6 +85,6 @@ impl WillSlots {
                 state.slots.remove(&id);
             }
         }
-        state.sweep_at = 2 * state.slots.len();
+        state.additions_until_sweep = state.slots.len().max(SWEEP_MIN);
     }
 }

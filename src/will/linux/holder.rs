@@ -7,7 +7,11 @@ use std::{
     os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _},
     path::Path,
     process,
-    sync::{Mutex, OnceLock},
+    sync::{
+        Mutex, OnceLock,
+        mpsc::{self, Receiver, TryRecvError},
+    },
+    time::Duration,
 };
 
 use memmap2::{MmapOptions, MmapRaw};
@@ -23,6 +27,9 @@ use crate::{
     },
 };
 
+/// How long a write to a disk may hold up the thread that also renews the leases. It happens once in each stall.
+const DISK_WRITE_TIME_MAX: Duration = Duration::from_millis(200);
+
 /// See [`crate::will::Slot`].
 pub(crate) struct Slot {
     will: &'static ProcessWill,
@@ -32,7 +39,11 @@ pub(crate) struct Slot {
 #[derive(Default)]
 struct ProcessWill {
     process: u32,
+    /// A write keeps this locked, for as long as its disk stalls.
     slots: Mutex<Slots>,
+    /// The slots that were dropped since the last write.
+    dropped: Mutex<Vec<usize>>,
+    disk: DiskWrites<Result<Slot, Diagnostic>>,
     /// A forked child inherits this memory, maybe with a locked mutex. It keeps its parent's lock, and writes a will of its own here.
     of_child: OnceLock<Box<ProcessWill>>,
 }
@@ -46,6 +57,9 @@ pub(super) struct Slots {
     free: VecDeque<usize>,
 }
 
+/// Runs writes on another thread, so that a stalled disk doesn't stop the caller. Has the last one, if that was late.
+pub(super) struct DiskWrites<T>(Mutex<Option<Receiver<T>>>);
+
 /// A descriptor to write with. It doesn't have the lock.
 struct WillFile {
     file: File,
@@ -55,15 +69,24 @@ struct WillFile {
 impl Slot {
     pub(in crate::will) fn write(entry: Entry) -> Result<Self, Diagnostic> {
         let will = ProcessWill::current();
-        let number = lock(&will.slots).write(entry, Folder::of_this_process)?;
-        Ok(Self { will, number })
+        let folder = Folder::of_this_process();
+
+        // The default is in memory, where nothing stalls.
+        if !folder.is_named {
+            return will.write(entry, &folder);
+        }
+        let path = folder.path.clone();
+        will.disk.run(move || will.write(entry, &folder)).unwrap_or_else(|| {
+            Err(text!["the disk of {path:?} is too slow for a will"]
+                .help(format!("name a folder on a tmpfs in {FOLDER_VARIABLE}")))
+        })
     }
 }
 
 impl Drop for Slot {
     fn drop(&mut self) {
         if self.will.process == process::id() {
-            lock(&self.will.slots).free.push_back(self.number);
+            lock(&self.will.dropped).push(self.number);
         }
     }
 }
@@ -80,11 +103,39 @@ impl ProcessWill {
         }
         will
     }
+
+    fn write(&'static self, entry: Entry, folder: &Folder) -> Result<Slot, Diagnostic> {
+        let mut slots = lock(&self.slots);
+        slots.free.extend(lock(&self.dropped).drain(..));
+        Ok(Slot { will: self, number: slots.write(entry, folder)? })
+    }
+}
+
+impl<T> Default for DiskWrites<T> {
+    fn default() -> Self {
+        Self(Mutex::new(None))
+    }
+}
+
+impl<T: Send + 'static> DiskWrites<T> {
+    /// `None` if the write is late. Until a late one has ended, no other begins.
+    pub(super) fn run(&self, write: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+        let mut late = lock(&self.0);
+        if late.as_ref().is_some_and(|late| matches!(late.try_recv(), Err(TryRecvError::Empty))) {
+            return None;
+        }
+
+        let (sender, receiver) = mpsc::sync_channel(1);
+        drop(runtime::spawn_blocking(move || drop(sender.send(write()))));
+        let result = receiver.recv_timeout(DISK_WRITE_TIME_MAX).ok();
+        *late = result.is_none().then_some(receiver);
+        result
+    }
 }
 
 impl Slots {
     /// Returns the number of the slot.
-    pub(super) fn write(&mut self, entry: Entry, folder: impl Fn() -> Folder) -> Result<usize, Diagnostic> {
+    pub(super) fn write(&mut self, entry: Entry, folder: &Folder) -> Result<usize, Diagnostic> {
         let number = self.free.front().copied().unwrap_or(self.entries.len());
         if number == SLOTS_MAX {
             return Err(
@@ -92,8 +143,8 @@ impl Slots {
             );
         }
 
-        self.write_slot(number, entry, &folder).map_err(|error| {
-            let path = folder().path;
+        self.write_slot(number, entry, folder).map_err(|error| {
+            let path = &folder.path;
             text!["can't write a will in {path:?}: {error}"]
                 .help(format!("name a folder on a local disk or a tmpfs in {FOLDER_VARIABLE}"))
         })?;
@@ -105,10 +156,10 @@ impl Slots {
         Ok(number)
     }
 
-    fn write_slot(&mut self, number: usize, entry: Entry, folder: impl Fn() -> Folder) -> io::Result<()> {
+    fn write_slot(&mut self, number: usize, entry: Entry, folder: &Folder) -> io::Result<()> {
         let will = match self.file.take().and_then(WillFile::if_usable) {
             Some(will) => will,
-            None => WillFile::create(&folder(), &self.entries)?,
+            None => WillFile::create(folder, &self.entries)?,
         };
         let offset = format::slot_offset(number) as u64;
         self.file.insert(will).file.write_all_at(&format::encode_entry(entry), offset)

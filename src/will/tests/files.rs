@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use super::{
     folder::{self, EXTENSION, Folder, NEW_EXTENSION},
-    holder::Slots,
+    holder::{DiskWrites, Slots},
 };
 use crate::{
     types::{ClusterId, LeaseId},
@@ -56,7 +56,7 @@ fn make_old(path: &Path) {
 fn will_of_a_living_process_stays_locked_without_any_descriptor_and_its_copy_proves_nothing() {
     let (_temporary, folder) = new_folder();
     let mut slots = Slots::default();
-    slots.write(entry(OURS, 7), || folder.clone()).unwrap();
+    slots.write(entry(OURS, 7), &folder).unwrap();
     drop(slots);
 
     let [will] = &*files(&folder) else { panic!("{:?}", files(&folder)) };
@@ -71,9 +71,9 @@ fn will_of_a_living_process_stays_locked_without_any_descriptor_and_its_copy_pro
 fn deleted_will_is_written_again_with_all_its_entries() {
     let (_temporary, folder) = new_folder();
     let mut slots = Slots::default();
-    slots.write(entry(OURS, 7), || folder.clone()).unwrap();
+    slots.write(entry(OURS, 7), &folder).unwrap();
     fs::remove_dir_all(&folder.path).unwrap();
-    slots.write(entry(OURS, 8), || folder.clone()).unwrap();
+    slots.write(entry(OURS, 8), &folder).unwrap();
 
     let bytes = fs::read(&files(&folder)[0]).unwrap();
     assert_eq!(
@@ -159,7 +159,20 @@ fn unfit_folder_gets_no_will() {
         ("/proc".into(), true, "its file system is none of"),
     ] {
         let folder = Folder { path, is_named };
-        let error = Slots::default().write(entry(OURS, 7), || folder.clone()).unwrap_err().to_string();
+        let error = Slots::default().write(entry(OURS, 7), &folder).unwrap_err().to_string();
         assert!(error.contains(expected) && error.contains("LEASEHOLD_WILL_DIR"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn stalled_disk_holds_up_one_write_and_gets_no_others() {
+    let disk = DiskWrites::default();
+    let (resume, stall) = std::sync::mpsc::channel::<()>();
+    assert_eq!(disk.run(move || stall.recv().is_ok()), None);
+    assert_eq!(disk.run(|| false), None);
+
+    resume.send(()).unwrap();
+    while disk.run(|| true).is_none() {
+        std::thread::yield_now();
     }
 }

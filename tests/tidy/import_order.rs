@@ -17,6 +17,7 @@ const FOLDER_ORDER: &[&str] = &[
     "state_machine",
     "expiry",
     "storage",
+    "will",
     "transport",
     "raft",
     "rpc",

@@ -206,7 +206,6 @@ fn set_that_leaves_a_long_line_gives_few_turns() {
 fn set_passes_a_former_barrier_once_that_waits_for_its_program() {
     let mut scenario = Scenario::with_sets([all(1, &["a"]), all(2, &["b"]), all(3, &["a", "b"])]);
     scenario.table.raise_version(FORMAT_VERSION);
-    scenario.ask(all(4, &["b", "c"]));
     scenario.end(2);
     assert_eq!(scenario.holding(), [1]);
 

@@ -1,6 +1,6 @@
 """Leases that end with their process, in containers with their own PID namespaces that share a folder.
 
-The containers mount this machine's Python, which must have the package. No ttl passes, so only an executor frees a name.
+The containers mount this machine's Python, which must have the package. No ttl passes, so only a will frees a name.
 """
 
 import os

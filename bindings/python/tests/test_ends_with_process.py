@@ -140,7 +140,8 @@ os.read(0, 1)
 
 def test_subprocess_keeps_no_lease(run: Run, other: Client, name: str) -> None:
     program = run(
-        CONNECTED + "import subprocess\nwith client.lock(name, **options): subprocess.Popen('cat', close_fds=False); hold()"
+        CONNECTED
+        + "import subprocess\nwith client.lock(name, **options): subprocess.Popen('cat', close_fds=False); hold()"
     )
     program.line()
     kill(program)

@@ -3,7 +3,7 @@
 use std::{future::pending, sync::Arc, time::Duration};
 
 use leasehold::{
-    Agent, ClusterHandle, LeaseRequest, Mode,
+    Agent, ClusterHandle, LeaseRequest, Mode, Timing,
     chaos::{
         DiskFault, Failure, Fault, FaultPlan, InjectedBug, NemesisOp, Report, ScheduledFault, Sim, Target,
     },
@@ -65,7 +65,8 @@ fn name_is_free_soon_after_a_crash_beside_an_agent_also_if_the_leader_crashes() 
 
 #[test]
 fn other_machine_frees_nothing_and_the_successor_does() {
-    let run = Sim::builder().agents(AGENTS).in_memory().run(async |sim| {
+    let timing = Timing { ttl_max_default: LONG, ..Timing::default() };
+    let run = Sim::builder().agents(AGENTS).in_memory().timing(timing).run(async |sim| {
         hold(&sim, 0).await;
         sim.nemesis(NemesisOp::Crash(0));
         sim.sleep(5 * S).await;
@@ -78,6 +79,22 @@ fn other_machine_frees_nothing_and_the_successor_does() {
 }
 
 /// The leader has taken the executor's request, and crashes before its entry has reached anybody.
+#[test]
+fn restarted_voter_is_ready_before_an_election_timeout() {
+    let run = Sim::builder().agents(AGENTS).run(async |sim| {
+        let follower = (find_leader(&sim).await + 1) % AGENTS;
+        sim.ready(follower).await;
+        sim.nemesis(NemesisOp::Crash(follower));
+
+        let began = sim.now();
+        sim.nemesis(NemesisOp::Restart(follower));
+        sim.ready(follower).await;
+        sim.now() - began
+    });
+    let took = run.unwrap().value;
+    assert!(took < Timing::default().election_timeout_max, "{took:?}");
+}
+
 #[test]
 fn election_does_not_lose_an_execution() {
     run_seeds(seeds(2, 100), |seed| {

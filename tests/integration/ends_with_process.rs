@@ -14,12 +14,13 @@ use std::{
 
 use leasehold::{
     Access, Agent, Client, ClusterHandle, LeaseRequest, RaftLease, WriteLease, WriteLeaseProvider as _,
-    test_cluster::TestCluster,
 };
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-use crate::cluster::fixture::{ask_until, start_test_cluster, wait_until, with_timeout};
+use crate::cluster::fixture::{
+    Cluster, ask_until, first_cluster_timing, free_addresses, wait_until, with_timeout,
+};
 
 /// The environment variable with the task of a child: its story, and the addresses of the cluster.
 const CHILD_TASK: &str = "ENDING_HOLDER";
@@ -32,10 +33,10 @@ struct Holder(Child);
 
 impl Holder {
     /// Returns when the child is ready. The story is also the name of its lease. No agent of the cluster sees a named `folder`.
-    async fn start(story: &str, cluster: &TestCluster, folder: Option<&Path>) -> Self {
+    async fn start(story: &str, cluster: &Cluster, folder: Option<&Path>) -> Self {
         let child = Command::new(env::current_exe().unwrap())
             .args(CHILD_ARGUMENTS)
-            .env(CHILD_TASK, format!("{story} {}", cluster.addresses().join(" ")))
+            .env(CHILD_TASK, format!("{story} {}", cluster.addresses.join(" ")))
             .envs(folder.map(|folder| ("LEASEHOLD_WILL_DIR", folder)))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -90,7 +91,9 @@ async fn child() {
     });
 
     if story == "agent" {
-        let builder = Agent::builder(format!("agent-of-{}", process::id())).listen("127.0.0.1:0");
+        let builder = Agent::builder(format!("agent-of-{}", process::id()))
+            .listen(free_addresses(1).remove(0))
+            .timing(first_cluster_timing());
         let agent = builder.join(addresses.iter().copied()).learner_only(true).start().await.unwrap();
         return hold(request(&agent, story).acquire().await.unwrap()).await;
     }
@@ -145,28 +148,28 @@ async fn wait_until_free(cluster: &ClusterHandle, name: &str) {
 }
 
 /// Returns when the agents have looked at all wills.
-async fn kill_a_witness(cluster: &TestCluster) {
+async fn kill_a_witness(cluster: &Cluster) {
     drop(Holder::start("witness", cluster, None).await);
-    wait_until_free(&cluster.agent(0).unwrap(), "witness").await;
+    wait_until_free(&cluster.agents[0], "witness").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn killed_holder_frees_its_name_beside_a_living_agent() {
-    let cluster = start_test_cluster(3).await;
-    let agent = cluster.agent(0).unwrap();
+    let cluster = Cluster::start_durable(3).await;
+    let agent = cluster.agents[0].clone();
     for story in ["lease", "set", "election", "access", "closed", "agent"] {
         let holder = Holder::start(story, &cluster, None).await;
         assert!(is_held(&agent, story).await, "{story}");
         drop(holder);
         with_timeout(story, agent.acquire(story)).await.unwrap().release().await.unwrap();
     }
-    cluster.shutdown().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn killed_waiter_leaves_the_queue() {
-    let cluster = start_test_cluster(1).await;
-    let agent = cluster.agent(0).unwrap();
+    let cluster = Cluster::start_durable(1).await;
+    let agent = cluster.agents[0].clone();
     let lease = agent.lease("waiter").ttl(LONG).acquire().await.unwrap();
     let waiter = Holder::start("waiter", &cluster, None).await;
     let waiters = async || agent.holder("waiter").await.unwrap().unwrap().waiters;
@@ -175,13 +178,13 @@ async fn killed_waiter_leaves_the_queue() {
     drop(waiter);
     ask_until("an empty queue", async || waiters().await == 0).await;
     lease.release().await.unwrap();
-    cluster.shutdown().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn living_process_and_lease_without_the_option_keep_their_names() {
-    let cluster = start_test_cluster(1).await;
-    let agent = cluster.agent(0).unwrap();
+    let cluster = Cluster::start_durable(1).await;
+    let agent = cluster.agents[0].clone();
     let _running = Holder::start("running", &cluster, None).await;
     let _closed = Holder::start("closed", &cluster, None).await;
     let paused = Holder::start("paused", &cluster, None).await;
@@ -195,25 +198,25 @@ async fn living_process_and_lease_without_the_option_keep_their_names() {
 
     drop(paused);
     wait_until_free(&agent, "paused").await;
-    cluster.shutdown().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lock_delay_follows_the_end_of_the_process() {
-    let cluster = start_test_cluster(1).await;
-    let agent = cluster.agent(0).unwrap();
+    let cluster = Cluster::start_durable(1).await;
+    let agent = cluster.agents[0].clone();
     drop(Holder::start("delayed", &cluster, None).await);
     ask_until("the delay", async || agent.inspect("delayed").await.unwrap().lock_delay.is_some()).await;
 
     kill_a_witness(&cluster).await;
     assert!(agent.inspect("delayed").await.unwrap().lock_delay.is_some());
-    cluster.shutdown().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn next_agent_or_client_of_a_machine_frees_the_names_of_the_last_process() {
-    let cluster = start_test_cluster(3).await;
-    let agent = cluster.agent(0).unwrap();
+    let cluster = Cluster::start_durable(3).await;
+    let agent = cluster.agents[0].clone();
     for story in ["client", "agent"] {
         let folder = new_folder();
         drop(Holder::start(story, &cluster, Some(folder.path())).await);
@@ -224,13 +227,13 @@ async fn next_agent_or_client_of_a_machine_frees_the_names_of_the_last_process()
         let _successor = with_timeout(story, Holder::start(story, &cluster, Some(folder.path()))).await;
         wait_until("one will", || fs::read_dir(&folder).unwrap().count() == 1).await;
     }
-    cluster.shutdown().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn slots_are_used_again_except_those_of_leases_that_the_cluster_still_has() {
-    let cluster = start_test_cluster(1).await;
-    let agent = cluster.agent(0).unwrap();
+    let cluster = Cluster::start_durable(1).await;
+    let agent = cluster.agents[0].clone();
     let folder = new_folder();
     drop(Holder::start("busy", &cluster, Some(folder.path())).await);
 
@@ -241,28 +244,28 @@ async fn slots_are_used_again_except_those_of_leases_that_the_cluster_still_has(
     let _executor = Holder::start("executor", &cluster, Some(folder.path())).await;
     wait_until_free(&agent, "busy").await;
     wait_until_free(&agent, "left").await;
-    cluster.shutdown().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unfit_folder_costs_the_ttl_and_one_warning() {
-    let cluster = start_test_cluster(1).await;
+    let cluster = Cluster::start_durable(1).await;
     let mut holder = Holder::start("unfit", &cluster, Some(Path::new("/dev/null/wills"))).await;
     let log = holder.kill();
     assert_eq!(log.matches("its leases last for their ttl").count(), 1, "{log}");
     assert!(log.contains("/dev/null/wills") && log.contains("LEASEHOLD_WILL_DIR"), "{log}");
 
     kill_a_witness(&cluster).await;
-    assert!(is_held(&cluster.agent(0).unwrap(), "unfit").await);
-    cluster.shutdown().await;
+    assert!(is_held(&cluster.agents[0], "unfit").await);
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn guard_refuses_the_option() {
-    let cluster = start_test_cluster(1).await;
-    let agent = cluster.agent(0).unwrap();
+    let cluster = Cluster::start_durable(1).await;
+    let agent = cluster.agents[0].clone();
     let error = RaftLease::new(&agent, "db").unwrap().ends_with_process().acquire().await.unwrap_err();
     assert!(error.to_string().contains("any process can use it"), "{error}");
     assert!(!is_held(&agent, "db").await);
-    cluster.shutdown().await;
+    cluster.stop().await;
 }

@@ -35,24 +35,6 @@ async fn leases_tokens_and_node_ids_survive_a_restart_of_all_agents() {
     cluster.stop_all().await;
 }
 
-/// No rule relies on a promise to the leader, so a restart waits for no election timeout.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn restarted_voter_is_ready_before_an_election_timeout() {
-    let mut cluster = Cluster::new_durable(3);
-    cluster.start_all().await;
-    let follower = cluster.followers().await[0];
-    cluster.agents.remove(follower).shutdown().await;
-
-    // Longer than a test waits for anything.
-    let (election_timeout_min, election_timeout_max) = (Duration::from_secs(600), Duration::from_secs(601));
-    let ttl = Duration::from_secs(3_600);
-    cluster.timing = Timing { election_timeout_min, election_timeout_max, ttl, ..cluster.timing };
-    let again = with_timeout("the restart", cluster.builder(follower).start()).await.unwrap();
-
-    cluster.agents.push(again);
-    cluster.stop_all().await;
-}
-
 #[tokio::test]
 async fn founders_can_start_one_after_the_other() {
     simulate_time();

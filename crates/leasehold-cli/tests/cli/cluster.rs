@@ -71,12 +71,17 @@ fn leases_and_queues_survive_a_restart_of_all_agents() {
     cluster.wait_for_waiters("orders", 1);
     let output = cluster.output(&["run", "other", "--", "true"]);
     assert_eq!(output.code, 0, "{output:?}");
-    let before = (cluster.holder("orders"), cluster.json(&["leases"]));
+    let reports = |cluster: &Cluster| {
+        let mut reports = serde_json::json!([cluster.holder("orders"), cluster.json(&["leases"])]);
+        remove_time_left(&mut reports);
+        reports
+    };
+    let before = reports(&cluster);
 
     cluster.kill_all();
     cluster.start_all();
 
-    assert_eq!((cluster.holder("orders"), cluster.json(&["leases"])), before);
+    assert_eq!(reports(&cluster), before);
     assert!(is_alive(pid) && waiter.started().is_none());
     // Tokens continue without a gap.
     let output = cluster.output(&["run", "other", "--", "sh", "-c", "echo $LEASEHOLD_TOKEN"]);
@@ -85,6 +90,15 @@ fn leases_and_queues_survive_a_restart_of_all_agents() {
     holder.process.signal(Signal::INT);
     let (_, next_token) = waiter.wait_started();
     assert_eq!(next_token, third_token + 1);
+}
+
+fn remove_time_left(report: &mut serde_json::Value) {
+    if let Some(fields) = report.as_object_mut() {
+        fields.remove("expires_in_ms");
+        fields.values_mut().for_each(remove_time_left);
+    } else if let Some(items) = report.as_array_mut() {
+        items.iter_mut().for_each(remove_time_left);
+    }
 }
 
 /// Like a careless upgrade: each agent in turn is killed and restarted under load.

@@ -2,6 +2,7 @@
 //!
 //! Agent `n` runs on machine `n + 1` of the executor. Machine 0 is the harness.
 
+mod agent_settings;
 mod hints;
 #[cfg(feature = "test-support")]
 #[path = "tests/machine_events.rs"]
@@ -33,12 +34,13 @@ use super::{
 #[cfg(feature = "test-support")]
 use crate::codec::artificial_version::ARTIFICIAL_VERSION;
 use crate::{
-    Agent, AgentBuilder, Client, ClientBuilder, Quotas, Timing,
+    Agent, AgentBuilder, Client, ClientBuilder,
     chaos::{
         executor::{Executor, MachineClock, MachineState, Rng, RngStream},
         recorder::Recorder,
         trace::{TraceEvent, Tracer},
     },
+    config::{Quotas, Timing},
     raft::Compaction,
     types::{Moment, NodeId},
 };

@@ -1,31 +1,12 @@
-//! Starts, stops and ends the process of a simulated agent.
+//! Starts, stops and ends the process of a simulated agent. `agent_settings.rs` has what it is started with.
 
-use std::sync::Arc;
-
-use super::{Shared, SimCluster, first_address, machine, uptime};
+use super::{Shared, SimCluster, machine, uptime};
 #[cfg(feature = "test-support")]
 use crate::codec::{FORMAT_VERSION, OLDEST_FORMAT_VERSION, artificial_version::ARTIFICIAL_VERSION};
 use crate::{
     Agent,
-    chaos::{
-        environment::{
-            backend::{ApplyRecorder, SimBackend},
-            dns::DNS_NAME,
-            gossip::CLUSTER_NAME,
-            network::ProcessEnd,
-        },
-        executor::{MachineClock, MachineState},
-        trace::TraceEvent,
-    },
-    runtime::injected_bug::injected,
-    types::Drift,
+    chaos::{environment::network::ProcessEnd, executor::MachineState, trace::TraceEvent},
 };
-
-/// The number of election timeouts after which a silent voter counts as dead. A silent learner is removed after twice
-/// that time. This is nearly the shortest time allowed, so that both happen within a simulated minute.
-const DEAD_AFTER_ELECTIONS: u32 = 11;
-/// An agent that joins gets the addresses of all founders, and of at most this many others.
-const OTHER_ADDRESSES_MAX: usize = 2;
 
 impl SimCluster {
     /// Ends the agent's process. The machine reboots if its power was cut.
@@ -68,86 +49,24 @@ impl SimCluster {
         });
     }
 
-    /// Starts the agent on its disk.
+    /// Starts the agent on its disk. A process that still runs there is killed first.
     pub(crate) fn start(&self, agent: usize) {
-        let Shared { executor, tracer, recorder, network, config, .. } = &*self.0;
+        let Shared { executor, tracer, recorder, .. } = &*self.0;
         if executor.machine_state(machine(agent)) != MachineState::Off {
             self.end_process(agent, ProcessEnd::Killed);
         }
-        let address = self.address(agent);
-        network.power_up(&address);
-        executor.switch_on(machine(agent));
-        #[cfg(feature = "test-support")]
-        executor.install_program(machine(agent), self.choose_release(agent));
-        let disk = self.0.disks[agent].clone();
-        let dns_name = network.dns().name_of(agent);
-        network.dns().add(agent, address.clone(), disk.clone(), tracer.now());
-        let (incarnation, joins, learner_only, founders, missing) = {
-            let mut slots = self.0.slots.borrow_mut();
-            let Some(slot) = slots.get_mut(agent) else { return };
+        self.switch_on(agent);
+
+        let incarnation = {
+            let slot = &mut self.0.slots.borrow_mut()[agent];
             slot.starts += 1;
             slot.error = None;
-            let founders = slot.founders.clone().unwrap_or_else(|| (0..config.agents).collect());
-            (slot.starts, slot.joins, slot.learner_only, founders, slot.missing_founders.clone())
+            slot.starts
         };
-        let (discovers, expect, configure) = {
-            let slot = &self.0.slots.borrow()[agent];
-            (slot.discovers, slot.expect, slot.configure.clone())
-        };
-        // Without an earlier grant, the first leases needn't wait for the end of older ones.
-        let has_granted =
-            recorder.write(|history| history.clusters.values().any(|run| !run.leases.is_empty()));
         recorder.record_process_start(agent);
         tracer.note(TraceEvent::Started { agent, incarnation });
-        let (network, recorder, compaction) = (network.clone(), recorder.clone(), config.compaction);
-        let apply_recorder = ApplyRecorder {
-            agent,
-            incarnation,
-            disk: disk.clone(),
-            tracer: tracer.clone(),
-            recorder: recorder.clone(),
-        };
-        let in_memory = config.in_memory || self.0.slots.borrow()[agent].in_memory;
-        let backend = SimBackend { agent, network, disk, compaction, recorder, in_memory };
-        let clock = MachineClock { clocks: executor.clocks().clone(), machine: machine(agent) };
-        let mut timing = config.timing;
-        injected!(NoDriftMargin => timing.clock_drift_max = Drift::from_ppm(0).unwrap_or(timing.clock_drift_max));
-        let dead_after = timing.election_timeout_max * DEAD_AFTER_ELECTIONS;
-        injected!(MissingFounderAwaited => let missing = Vec::new());
-        let name_of = self.0.slots.borrow()[agent].name_of.unwrap_or(agent);
-        let builder = Agent::builder(format!("agent-{name_of}"))
-            .listen(&address)
-            .timing(timing)
-            .quotas(config.quotas)
-            .voters_max(config.voters_max)
-            .dead_after(dead_after)
-            .forget_after(dead_after * 2)
-            .clock(Arc::new(clock))
-            .apply_listener(Arc::new(apply_recorder))
-            .backend(Arc::new(backend));
-        let hints = self.hints_of(agent).filter(|_| dns_name == DNS_NAME);
-        let builder = match (hints, joins) {
-            (Some(hints), _) => {
-                let founders = self.0.slots.borrow()[agent].founders.clone().unwrap_or_default();
-                let builder = builder.peers(&hints).cluster_name(CLUSTER_NAME).learner_only(learner_only);
-                builder.founders(founders.into_iter().map(first_address))
-            }
-            _ if discovers => {
-                let builder = builder.discover([dns_name]).learner_only(learner_only);
-                if let Some(expect) = expect { builder.expect(expect) } else { builder }
-            }
-            (None, false) => builder
-                .founders(founders.into_iter().map(first_address))
-                .missing_founders(missing.into_iter().map(first_address)),
-            (None, true) => {
-                let known = (0..self.count().min(config.agents + OTHER_ADDRESSES_MAX)).map(first_address);
-                builder.join(known.filter(|other| *other != address)).learner_only(learner_only)
-            }
-        };
-        let builder = if config.fixed_membership { builder.danger_fixed_membership() } else { builder };
-        let builder = if let Some(configure) = configure { configure(builder) } else { builder };
-        let builder =
-            if in_memory || discovers || has_granted { builder } else { builder.without_default_wait() };
+
+        let builder = self.builder_of(agent, incarnation);
         let cluster = self.clone();
         executor.spawn_reporting(executor.process(machine(agent)), async move {
             let result = match builder.start_in_background().await {
@@ -160,6 +79,17 @@ impl SimCluster {
             };
             cluster.record_start(agent, result.map_err(|error| error.to_string()));
         });
+    }
+
+    /// Brings up the machine, its program, its link and its DNS record.
+    fn switch_on(&self, agent: usize) {
+        let Shared { executor, tracer, network, disks, .. } = &*self.0;
+        let address = self.address(agent);
+        network.power_up(&address);
+        executor.switch_on(machine(agent));
+        #[cfg(feature = "test-support")]
+        executor.install_program(machine(agent), self.choose_release(agent));
+        network.dns().add(agent, address, disks[agent].clone(), tracer.now());
     }
 
     /// Sets the newest format version that the agent's program knows, from its next start on.

@@ -1,0 +1,125 @@
+//! The builder for each start of a simulated agent. Nothing here draws a random number, so a change keeps the faults of each seed.
+
+use std::sync::Arc;
+
+use super::{Shared, SimCluster, first_address, machine};
+use crate::{
+    Agent, AgentBuilder,
+    chaos::{
+        environment::{
+            backend::{ApplyRecorder, SimBackend},
+            dns::DNS_NAME,
+            gossip::CLUSTER_NAME,
+        },
+        executor::MachineClock,
+    },
+    runtime::injected_bug::injected,
+    types::Drift,
+};
+
+/// The number of election timeouts after which a silent voter counts as dead. A silent learner is removed after twice
+/// that time. This is nearly the shortest time allowed, so that both happen within a simulated minute.
+const DEAD_AFTER_ELECTIONS: u32 = 11;
+/// An agent that joins gets the addresses of all founders, and of at most this many others.
+const OTHER_ADDRESSES_MAX: usize = 2;
+
+impl SimCluster {
+    pub(super) fn builder_of(&self, agent: usize, incarnation: u32) -> AgentBuilder {
+        let mut builder = self.cluster_settings(agent);
+        builder = self.with_machine(builder, agent, incarnation);
+        builder = self.with_peers(builder, agent);
+
+        // After ours, so that the script can replace them. It may call the simulation, so no slot is borrowed meanwhile.
+        let configure = self.0.slots.borrow()[agent].configure.clone();
+        if let Some(configure) = configure {
+            builder = configure(builder);
+        }
+
+        if self.may_skip_bootstrap_wait(agent) { builder.without_default_wait() } else { builder }
+    }
+
+    /// Its name and address, and what is the same for all agents.
+    fn cluster_settings(&self, agent: usize) -> AgentBuilder {
+        let config = &self.0.config;
+        let mut timing = config.timing;
+        injected!(NoDriftMargin => timing.clock_drift_max = Drift::from_ppm(0).unwrap_or(timing.clock_drift_max));
+        let dead_after = timing.election_timeout_max * DEAD_AFTER_ELECTIONS;
+
+        let name_of = self.0.slots.borrow()[agent].name_of.unwrap_or(agent);
+        let builder = Agent::builder(format!("agent-{name_of}"))
+            .listen(self.address(agent))
+            .timing(timing)
+            .quotas(config.quotas)
+            .voters_max(config.voters_max)
+            .dead_after(dead_after)
+            .forget_after(dead_after * 2);
+        if config.fixed_membership { builder.danger_fixed_membership() } else { builder }
+    }
+
+    /// Adds the simulated clock, network and disk, and records each entry that the agent applies.
+    fn with_machine(&self, builder: AgentBuilder, agent: usize, incarnation: u32) -> AgentBuilder {
+        let Shared { executor, tracer, recorder, network, config, disks, .. } = &*self.0;
+        let clock = MachineClock { clocks: executor.clocks().clone(), machine: machine(agent) };
+        let apply_recorder = ApplyRecorder {
+            agent,
+            incarnation,
+            disk: disks[agent].clone(),
+            tracer: tracer.clone(),
+            recorder: recorder.clone(),
+        };
+        let backend = SimBackend {
+            agent,
+            network: network.clone(),
+            disk: disks[agent].clone(),
+            compaction: config.compaction,
+            recorder: recorder.clone(),
+            in_memory: self.starts_in_memory(agent),
+        };
+        builder.clock(Arc::new(clock)).apply_listener(Arc::new(apply_recorder)).backend(Arc::new(backend))
+    }
+
+    /// Adds the way in which it finds the others: hints, DNS, members to join, or founders.
+    fn with_peers(&self, builder: AgentBuilder, agent: usize) -> AgentBuilder {
+        // An agent under another DNS name belongs to another fleet, which has no hints.
+        let dns_name = self.0.network.dns().name_of(agent);
+        let hints = self.hints_of(agent).filter(|_| dns_name == DNS_NAME);
+        let slot = &self.0.slots.borrow()[agent];
+        let founder_count = self.0.config.agents;
+
+        if let Some(hints) = hints {
+            let founders = slot.founders.iter().flatten().copied().map(first_address);
+            let builder = builder.peers(&hints).cluster_name(CLUSTER_NAME);
+            return builder.learner_only(slot.learner_only).founders(founders);
+        }
+
+        if slot.discovers {
+            let builder = builder.discover([dns_name]).learner_only(slot.learner_only);
+            return if let Some(expect) = slot.expect { builder.expect(expect) } else { builder };
+        }
+
+        if slot.joins {
+            let own = self.address(agent);
+            let known = (0..self.count().min(founder_count + OTHER_ADDRESSES_MAX)).map(first_address);
+            return builder.join(known.filter(|other| *other != own)).learner_only(slot.learner_only);
+        }
+
+        let founders = slot.founders.clone().unwrap_or_else(|| (0..founder_count).collect());
+        let missing = slot.missing_founders.clone();
+        injected!(MissingFounderAwaited => let missing = Vec::new());
+        builder
+            .founders(founders.into_iter().map(first_address))
+            .missing_founders(missing.into_iter().map(first_address))
+    }
+
+    fn starts_in_memory(&self, agent: usize) -> bool {
+        self.0.config.in_memory || self.0.slots.borrow()[agent].in_memory
+    }
+
+    /// Without an earlier grant, the first leases needn't wait for the end of older ones. Agents in memory and fleets wait anyway,
+    /// as real ones do.
+    fn may_skip_bootstrap_wait(&self, agent: usize) -> bool {
+        let has_granted =
+            self.0.recorder.write(|history| history.clusters.values().any(|run| !run.leases.is_empty()));
+        !has_granted && !self.starts_in_memory(agent) && !self.0.slots.borrow()[agent].discovers
+    }
+}

@@ -17,7 +17,11 @@
 
 use std::{error::Error, sync::Arc, time::Duration};
 
-use leasehold::{Access, Agent, Fence, RaftLease, Token, WriteLease, test_cluster::TestCluster};
+use leasehold::{
+    Agent, Fence, Token,
+    test_cluster::TestCluster,
+    write_leases::{Access, RaftLease, WriteLease},
+};
 use tokio::{
     sync::{Mutex, mpsc},
     task::JoinSet,

@@ -134,7 +134,11 @@ async fn start_agents(network: &InProcessNetwork) -> MainResult<Vec<Agent>> {
             .listen(*address)
             .founders(founders)
             .network(network)
-            .timing(Timing { ttl: Duration::from_secs(1), ..Timing::fast_lan() })
+            .timing({
+                let mut timing = Timing::fast_lan();
+                timing.ttl = Duration::from_secs(1);
+                timing
+            })
             .start()
     };
     Ok(futures_util::future::try_join_all(founders.iter().map(start)).await?)

@@ -6,9 +6,9 @@
 //!
 //! ## Where to start
 //!
-//! [`settings::AgentBuilder`] configures and starts an embedded [`Agent`], and
-//! [`settings::ClientBuilder`] connects a [`Client`] to agents that run elsewhere. Both dereference to
-//! [`ClusterHandle`], which acquires a [`Lease`]. The module [`write_leases`] has the interface for one writer.
+//! [`AgentBuilder`] configures and starts an embedded [`Agent`], and [`ClientBuilder`] connects a [`Client`] to agents that run
+//! elsewhere. Both dereference to [`ClusterHandle`], which acquires a [`Lease`] or joins an [`Election`]. The module
+//! [`write_leases`] has the interface for one writer. [A table](guide::leases#lease-election-or-write-lease) says which to use.
 //!
 //! ## Files in the repository
 //!
@@ -18,8 +18,8 @@
 //!
 //! ## Settings and errors
 //!
-//! [`Timing`] has the timeouts of a cluster, [`Quotas`] has the limits that an agent enforces for clients, and
-//! [`limits`] lists the fixed limits.
+//! [`Timing`](settings::Timing) has the timeouts of a cluster, [`Quotas`](settings::Quotas) has the limits that an agent enforces for
+//! clients, and [`limits`] lists the fixed limits.
 //!
 //! Each kind of call has its own error type in [`errors`], and `?` converts all of them to [`Error`].
 //! [`is_retryable`](Error::is_retryable) tells whether trying again can help, and
@@ -71,56 +71,26 @@ mod write_lease;
 // The front page. Every other type is in one of the modules of `interface/groups.rs`.
 #[doc(inline)]
 pub use crate::{
-    agent::{Agent, disaster_recovery},
-    client::Client,
+    agent::{Agent, AgentBuilder, disaster_recovery},
+    client::{Client, ClientBuilder},
     interface::{
         groups::{
-            elections, errors, events, leases, members, peers, security, settings, shards, time, write_leases,
+            elections, errors, events, leases, members, peers, security, settings, shards, time, upgrades,
+            write_leases,
         },
         limit_groups as limits,
     },
     lease::{ClusterHandle, Election, Error, Fence, Lease, Result},
-    migration::{Migration, migrate},
-    types::{Token, look_alike},
+    types::Token,
 };
 
-#[doc(hidden)]
-pub use crate::{error::diagnostics, interface::aliases::root::*};
-
-// These types can be named without their module, too.
+// The documents of 0.1.8 show these paths.
 #[doc(hidden)]
 pub use crate::{
-    agent::AgentBuilder,
-    client::{ClientBuilder, PastEvents},
-    codec::CodecError,
-    config::{ConfigError, ConfigFault, Quotas, Timing, TlsError, TlsFault, TtlError},
-    error::{
-        AccessError, AcquireError, ConnectError, MemberError, ReadError, RecoverError, ReleaseError,
-        RenewError, RevokeError, StartError, StoreError, WriteLost,
-    },
-    expiry::holder::{LeaseLost, LossReason},
-    lease::{
-        FenceError, Leader, Leadership, LeaseRequest, Observer, Released, TransferError, Transferred, Watch,
-    },
-    rpc::{
-        Change, ChangeKind, LeaveReason, MemberReport, MemberRole, MemberStatus, PastEvent, PastEventKind,
-        StatusReport,
-    },
-    runtime::clock::{Clock, ManualClock, SystemClock},
-    state_machine::{
-        EndReason, HolderInfo, LockDelayInfo, NameReport, NewHolder, Revocation, RunInfo, TransferTo,
-        WaiterInfo,
-    },
-    storage::StorageError,
-    transport::{BindError, InProcessNetwork},
-    types::{
-        AgentName, ClusterId, Drift, DriftError, IdError, LeaseId, LeasePermissions, Mode, Moment, Name,
-        NameError, NamePattern, NodeId, Permissions, Role, RoleError,
-    },
-    write_lease::{
-        LeaseGuard, LocalLease, RaftLease, StoreLease, WriteLease, WriteLeaseProvider,
-        access::{Access, WriteGuard},
-    },
+    error::AccessError,
+    migration::{Migration, migrate},
+    types::look_alike,
+    write_lease::{LocalLease, RaftLease, StoreLease, WriteLease, WriteLeaseProvider, access::Access},
 };
 
 #[cfg(feature = "object_store-0_14")]
@@ -130,11 +100,9 @@ pub use crate::interface::groups::object_store_0_14;
 #[cfg(feature = "conformance")]
 pub use crate::write_lease::conformance;
 
-#[cfg(feature = "tls")]
-#[doc(hidden)]
-pub use crate::transport::{Certificate, Secret, Ticket, Tls};
-
 // For the `leasehold` program.
+#[doc(hidden)]
+pub use crate::error::diagnostics;
 #[cfg(feature = "tls")]
 #[doc(hidden)]
 pub use crate::types::text;
@@ -145,15 +113,6 @@ macro_rules! pages {
         #[cfg_attr(any(doc, doctest), doc = include_str!("manual_links.md"))]
         #[cfg_attr(any(doc, doctest), doc = include_str!(concat!("../docs/", $file)))]
         #[cfg_attr(not(any(doc, doctest)), doc = concat!("See `docs/", $file, "`."))]
-        pub mod $module {}
-    )*};
-}
-
-/// Keeps the modules of earlier releases whose text is now part of another page.
-macro_rules! moved_pages {
-    ($($module:ident => $page:literal,)*) => {$(
-        #[doc(hidden)]
-        #[doc = concat!("See [`", $page, "`](crate::", $page, ").")]
         pub mod $module {}
     )*};
 }
@@ -173,13 +132,6 @@ pub mod guide {
         testing_your_program: "testing-your-program.md",
         write_leases: "write-leases.md",
     }
-
-    moved_pages! {
-        chaos_exec => "guide::testing_your_program",
-        one_machine => "operations::run",
-        other_systems => "guide::alternatives",
-        sets => "guide::leases",
-    }
 }
 
 /// The pages of the manual for operators. The [front page](crate#documentation) has the index.
@@ -195,18 +147,5 @@ pub mod operations {
         tls: "tls.md",
         troubleshooting: "troubleshooting.md",
         upgrades: "upgrades.md",
-    }
-
-    moved_pages! {
-        clocks => "guide::guarantees",
-        containers => "operations::deployment",
-        fleet => "operations::cluster",
-        founders => "operations::cluster",
-        kubernetes => "operations::deployment",
-        lan => "guide::peer_to_peer",
-        membership => "operations::cluster",
-        migrate_format_3 => "operations::upgrades",
-        quotas => "operations::configuration",
-        timing => "operations::configuration",
     }
 }

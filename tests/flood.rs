@@ -27,7 +27,11 @@ use std::{
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use leasehold::{
-    Agent, Client, ConnectError, Lease, Quotas, Timing, http::HttpApi, limits::HTTP_CONNECTIONS_MAX,
+    Agent, Client, Lease,
+    errors::ConnectError,
+    http::HttpApi,
+    limits::http::HTTP_CONNECTIONS_MAX,
+    settings::{Quotas, Timing},
 };
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -58,7 +62,12 @@ async fn start_agents(quotas: Quotas) -> (Vec<Agent>, Vec<String>) {
         Agent::builder(format!("agent-{at}"))
             .listen(address)
             .founders(addresses.clone())
-            .timing(Timing { ttl: TTL, ttl_max_default: TTL, ..Timing::default() })
+            .timing({
+                let mut timing = Timing::default();
+                timing.ttl = TTL;
+                timing.ttl_max_default = TTL;
+                timing
+            })
             .quotas(quotas)
             .start_within(TIMEOUT)
             .start()

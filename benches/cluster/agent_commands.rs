@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-use leasehold::{Agent, ChangeKind, Lease, MemberRole, limits::WATCH_BACKLOG_MAX};
+use leasehold::{Agent, Lease, events::ChangeKind, limits::events::WATCH_BACKLOG_MAX, members::MemberRole};
 use serde_json::json;
 use tokio::task::JoinSet;
 

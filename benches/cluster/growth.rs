@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use leasehold::Timing;
+use leasehold::settings::Timing;
 
 use crate::{
     Options,

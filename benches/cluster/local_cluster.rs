@@ -11,7 +11,12 @@ use std::{
 
 pub(crate) use harness::load::Latency as ClientLatency;
 use harness::load::{self, Locks};
-use leasehold::{Agent, Lease, MemberRole, Quotas, Timing, limits::LEASES_MAX};
+use leasehold::{
+    Agent, Lease,
+    limits::leases::LEASES_MAX,
+    members::MemberRole,
+    settings::{Quotas, Timing},
+};
 use tokio::task::JoinSet;
 
 use crate::report::Samples;

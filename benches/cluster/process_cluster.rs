@@ -15,7 +15,7 @@ use harness::{
     usage::{resident_mib, wakeups},
     worker::{self, Worker},
 };
-use leasehold::Timing;
+use leasehold::settings::Timing;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
@@ -43,7 +43,11 @@ fn timing_of(name: &str) -> Timing {
         "fast_lan" => Timing::fast_lan(),
         // The first grant doesn't wait 10 s for the leases of an earlier cluster. Only for agents with data directories,
         // because in memory the same default limits the ttl.
-        "no_wait" => Timing { ttl_max_default: Duration::ZERO, ..Timing::default() },
+        "no_wait" => {
+            let mut timing = Timing::default();
+            timing.ttl_max_default = Duration::ZERO;
+            timing
+        }
         _ => Timing::default(),
     }
 }

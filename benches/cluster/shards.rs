@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use leasehold::{Client, Timing, shards::ShardWorker};
+use leasehold::{Client, settings::Timing, shards::ShardWorker};
 use tokio::runtime::Handle;
 
 use crate::{

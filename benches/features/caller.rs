@@ -15,8 +15,9 @@ use std::{
 
 use futures_util::future::try_join_all;
 use leasehold::{
-    ChangeKind, Client, Fence, Lease, LeaseRequest, Token,
-    leases::{Mode, Waiters},
+    Client, Fence, Lease, Token,
+    events::ChangeKind,
+    leases::{LeaseRequest, Mode, Waiters},
 };
 use serde::Deserialize;
 use tokio::task::JoinSet;

@@ -68,7 +68,7 @@ mod tests {
     use futures_util::FutureExt as _;
 
     use super::*;
-    use crate::LeaseId;
+    use crate::types::LeaseId;
 
     #[tokio::test]
     async fn each_class_leaves_room_for_the_more_urgent_ones() {

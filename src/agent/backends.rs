@@ -17,7 +17,7 @@ use crate::{
     config::{AddressKind, Quotas, Timing},
     error::StartError,
     raft::{ApplyListener, Compaction},
-    runtime::{self, paths::GivenPath, watch},
+    runtime::{self, paths::StatePath, watch},
     storage::{
         DataDir, DiskJournal, IdentityStore, Journal, NoJournal, RecoveredState, StorageError, StoredIdentity,
     },
@@ -77,7 +77,7 @@ pub(crate) struct Backends {
     /// Called for each applied entry, before all other listeners. For simulations and tests.
     pub(crate) listener: Option<Arc<dyn ApplyListener>>,
     /// `None` keeps everything in memory.
-    pub(crate) data_dir: Option<GivenPath>,
+    pub(crate) data_dir: Option<StatePath>,
     /// Without this and `streams`, the agent uses TCP.
     pub(crate) network: Option<InProcessNetwork>,
     pub(crate) streams: Option<StreamNetwork>,
@@ -112,7 +112,7 @@ pub(crate) struct MemberStorage {
 
 impl Backends {
     pub(crate) fn data_dir(&self) -> Option<PathBuf> {
-        self.data_dir.as_ref().map(|path| path.resolve().to_owned())
+        self.data_dir.as_ref().map(|path| path.get().to_owned())
     }
 
     /// The same settings for one agent. Those of a cloned builder share nothing.

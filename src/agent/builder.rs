@@ -15,7 +15,7 @@ use crate::{
     runtime::{
         self, BoxFuture, HostSettings,
         clock::{Clock, SystemClock},
-        paths::GivenPath,
+        paths::StatePath,
     },
     transport::{BindError, InProcessNetwork, StreamNetwork},
     types::{AgentName, Permissions, Role},
@@ -395,7 +395,7 @@ impl AgentBuilder {
     /// Hazard: without data directories, no two agents with the same name may run at the same time. The agents would take
     /// the newer one for a restart of the older one.
     pub fn data_dir(mut self, path: impl Into<PathBuf>) -> Self {
-        self.backends.data_dir = Some(GivenPath::new(path.into()));
+        self.backends.data_dir = Some(StatePath::new(path.into()));
         self
     }
 
@@ -428,7 +428,7 @@ impl AgentBuilder {
     /// Encrypts all connections, and requires a certificate of the same authority from every peer. Use it for all
     /// agents and clients of a cluster. Without certificates, every address must be on loopback.
     #[cfg(feature = "tls")]
-    pub fn tls(mut self, tls: crate::Tls) -> Self {
+    pub fn tls(mut self, tls: crate::transport::Tls) -> Self {
         self.backends.security.tls = Some(tls);
         self
     }
@@ -476,7 +476,7 @@ impl AgentBuilder {
 
     /// For how long the multi-thread runtime on which the agent is started may run no task. Then the program counts as hung, up to
     /// about a second later: the agent renews no lease until the runtime runs again, and goes on voting. A lease that reaches its
-    /// deadline meanwhile is lost with [`LossReason::RuntimeHung`](crate::LossReason::RuntimeHung).
+    /// deadline meanwhile is lost with [`LossReason::RuntimeHung`](crate::errors::LossReason::RuntimeHung).
     ///
     /// Default 60 s; with `Duration::MAX`, renewals never stop. No effect on a current-thread runtime, or with
     /// [`share_runtime`](Self::share_runtime).
@@ -538,12 +538,17 @@ impl AgentBuilder {
 
     fn start_boxed(mut self) -> BoxFuture<'static, Result<Agent, StartError>> {
         self.split_lists();
-        // The rest of the start runs beside the program, which may change its directory.
-        if let Some(path) = &self.backends.data_dir {
-            path.resolve();
-        }
+        // Now, because the rest of the start runs beside the program, which may change its directory.
+        let unclear_path = self.backends.data_dir.as_ref().and_then(|path| {
+            let source = Arc::new(std::io::Error::other(path.check().err()?.to_string()));
+            Some(crate::storage::StorageError::Io { path: path.get().to_owned(), operation: "open", source })
+        });
 
         Box::pin(runtime::run_start(self.host, async move {
+            if let Some(error) = unclear_path {
+                return Err(error.into());
+            }
+
             // Other replicas on this machine may have taken the first ports.
             let candidates = self.listen_candidates();
             let mut addresses = candidates.iter().cloned().peekable();

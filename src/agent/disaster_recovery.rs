@@ -209,7 +209,7 @@ pub(crate) fn survey_blocking(path: &Path) -> Result<Survey, RecoverError> {
 
 /// **Danger.** Makes a copied or moved data directory the one that its agent continues with. An agent needs this if its
 /// directory was copied or moved to another disk, and no majority of the other members runs: then it refuses to start
-/// with [`StartError::CopiedDirectory`](crate::StartError::CopiedDirectory).
+/// with [`StartError::CopiedDirectory`](crate::errors::StartError::CopiedDirectory).
 ///
 /// The directory must have the newest state of the agent, and no agent may use the original any more. With an older
 /// state, a held lease can be granted again with the same token. For an older state, use [`recover`] instead.

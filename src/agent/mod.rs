@@ -100,24 +100,23 @@ const INIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// the agent directly.
 ///
 /// Cheap to clone; all clones are the same agent. Dropping the last clone stops the agent in the background, and its
-/// leases are lost with [`LossReason::AgentStopped`](crate::LossReason::AgentStopped). [`shutdown`](Self::shutdown)
+/// leases are lost with [`LossReason::AgentStopped`](crate::errors::LossReason::AgentStopped). [`shutdown`](Self::shutdown)
 /// waits for that.
 ///
-/// ```
-/// # #[tokio::main(flavor = "current_thread")] async fn main() -> leasehold::Result<()> {
-/// # let network = leasehold::InProcessNetwork::new(1);
-/// use leasehold::Agent;
+/// Every replica runs the same code. The agents find each other through a DNS name that lists all of them, and form a cluster when
+/// three are there. [The manual](crate::operations::cluster) has the other ways, and [the secret](crate::operations::tls) that they
+/// need on a network.
 ///
-/// let agent = Agent::builder("agent-a")
-///     .listen("127.0.0.1:7101")
-///     .founders(["127.0.0.1:7101"])
-/// #   .network(&network)
-///     .start()
-///     .await?;
+/// ```no_run
+/// # async fn run(secret: leasehold::security::Secret) -> leasehold::Result<()> {
+/// use leasehold::AgentBuilder;
+///
+/// let agent = AgentBuilder::default().discover(["orders.internal:7100"]).expect(3).secret(secret).start().await?;
 /// let lease = agent.acquire("orders.db").await?;
 /// assert!(lease.check().is_ok());
 /// lease.release().await?;
-/// # agent.shutdown().await; Ok(()) }
+/// agent.shutdown().await;
+/// # Ok(()) }
 /// ```
 ///
 /// # Logs

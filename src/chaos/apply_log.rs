@@ -30,10 +30,7 @@ use crate::{
 /// The file has digests of the lease ids, because the ids are secret.
 ///
 /// ```
-/// use leasehold::{
-///     Agent, InProcessNetwork,
-///     chaos::{ApplyLog, History, check},
-/// };
+/// use leasehold::{Agent, chaos::{ApplyLog, History, check}, settings::InProcessNetwork};
 ///
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -283,7 +280,7 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::{Agent, InProcessNetwork, chaos::check};
+    use crate::{Agent, chaos::check, transport::InProcessNetwork};
 
     /// Runs an agent twice, each time with a holder and a waiter. Returns the file.
     async fn write_log(folder: &Path) -> std::path::PathBuf {

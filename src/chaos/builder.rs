@@ -10,7 +10,7 @@ use super::{
     faults::SPARE_AGENTS,
     sim::Sim,
 };
-use crate::{Timing, raft::Compaction, runtime::injected_bug::InjectedBug};
+use crate::{config::Timing, raft::Compaction, runtime::injected_bug::InjectedBug};
 
 /// The default of [`SimBuilder::fault_time`].
 const FAULT_TIME: Duration = Duration::from_secs(60);

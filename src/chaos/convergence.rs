@@ -10,7 +10,7 @@ use super::{
     sim::Sim,
     workload::{give_up_after, request_for},
 };
-use crate::{MemberRole, NodeId};
+use crate::{rpc::MemberRole, types::NodeId};
 
 const MS: Duration = Duration::from_millis(1);
 /// The time for electing a leader, when there are no faults.

@@ -44,7 +44,7 @@
 //! # Not in a swarm
 //!
 //! - *Clocks that jump forward, or run too fast or too slow by more than*
-//!   [`clock_drift_max`](crate::Timing::clock_drift_max): rule L1 assumes that this never happens.
+//!   [`clock_drift_max`](crate::settings::Timing::clock_drift_max): rule L1 assumes that this never happens.
 //!   [`FaultPlan::swarm_beyond_drift_bound`] has such clocks. Then only fencing must hold.
 //! - *Disks that ignore syncs, together with power losses or failing syncs*: no consensus survives losing acknowledged
 //!   data.

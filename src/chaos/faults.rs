@@ -297,6 +297,6 @@ impl fmt::Display for ScheduledFault {
     }
 }
 
-/// The default of [`clock_drift_max`](crate::Timing::clock_drift_max). It is enough that each clock keeps this bound
+/// The default of [`clock_drift_max`](crate::settings::Timing::clock_drift_max). It is enough that each clock keeps this bound
 /// against the true time (ARCHITECTURE.md, "Clocks and drift").
 pub(super) const DRIFT_BOUND_PPM: i64 = 10_000;

@@ -24,8 +24,6 @@ pub(crate) use self::{
     sets::Scope,
 };
 use super::{environment::FailpointEffect, faults::NOTICED_CLOCK_JUMP, lasting::LastingFaults};
-#[doc(hidden)]
-pub use crate::interface::aliases::chaos_history::*;
 use crate::{
     expiry::holder::LossReason,
     rpc::{Change, ChangeKind},
@@ -216,7 +214,7 @@ pub struct LoggedChange {
     /// The set of the lease or waiter. A request for any one name has its list until it leaves the queue, with or
     /// without a grant. If it is granted without waiting, the list has only the granted name.
     pub set: Option<RecordedSet>,
-    /// The [program](crate::LeaseRequest::program) of the lease or waiter: its name, or else the node id of the agent or
+    /// The [program](crate::leases::LeaseRequest::program) of the lease or waiter: its name, or else the node id of the agent or
     /// client. Empty if it is unknown.
     pub program: String,
     /// The lease or waiter.

@@ -87,6 +87,4 @@ pub use self::{
     timeline::timeline,
     trace::{DropCause, MessageKind, TRACE_EVENTS_MAX, Trace, TraceEvent},
 };
-#[doc(hidden)]
-pub use crate::interface::aliases::chaos::*;
 pub use crate::runtime::{failpoint::Failpoint, injected_bug::InjectedBug};

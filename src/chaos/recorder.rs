@@ -18,10 +18,9 @@ use super::{
     trace::{Tracer, digest},
 };
 use crate::{
-    MemberRole,
     expiry::holder::LossReason,
     lease::Lease,
-    rpc::{Change, ChangeKind, Filter},
+    rpc::{Change, ChangeKind, Filter, MemberRole},
     state_machine::{Event, LeaseTable},
     types::{ClusterId, LeaseId, Mode, NodeId, Token},
 };

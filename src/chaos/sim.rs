@@ -30,9 +30,9 @@ use super::{
     unsimulated::Detector,
 };
 use crate::{
-    Agent, AgentBuilder, Lease, Mode, Moment,
+    Agent, AgentBuilder, Lease,
     runtime::{self, clock, simulation, watch},
-    types::NodeId,
+    types::{Mode, Moment, NodeId},
 };
 
 /// The maximum time for founding the cluster.
@@ -60,15 +60,15 @@ const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(60);
 ///
 /// # What runs in simulated time
 ///
-/// Leases, elections, watches, shards, fences and [`Access`](crate::Access) do, and so do the channels and locks of
+/// Leases, elections, watches, shards, fences and [`Access`](crate::write_leases::Access) do, and so do the channels and locks of
 /// `tokio::sync` between the tasks of the workload.
 ///
-/// `Access` works with [`RaftLease`](crate::RaftLease), [`LocalLease`](crate::LocalLease), a file, and a provider of your
+/// `Access` works with [`RaftLease`](crate::write_leases::RaftLease), [`LocalLease`](crate::write_leases::LocalLease), a file, and a provider of your
 /// own that uses nothing from the next table. All agents of a run share one set of local leases, so a `LocalLease` can
-/// stand in for a database. [`SystemClock`](crate::SystemClock) shows the true simulated time. So the faults of an
+/// stand in for a database. [`SystemClock`](crate::time::SystemClock) shows the true simulated time. So the faults of an
 /// agent's clock for leases affect only the guards of `RaftLease`.
 ///
-/// A [watchdog](crate::LeaseRequest::watchdog) crashes the simulated process that has acquired its lease. For a lease of the
+/// A [watchdog](crate::leases::LeaseRequest::watchdog) crashes the simulated process that has acquired its lease. For a lease of the
 /// script, it crashes the process on the machine of the lease's agent or client, and the script goes on.
 ///
 /// # Tokio
@@ -128,7 +128,7 @@ const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(60);
 /// | `select!`, which polls its branches in random order | `biased;` as its first line, or `--cfg tokio_unstable` |
 /// | the order of a `HashMap` or `HashSet` | `BTreeMap`, `BTreeSet` |
 /// | tokio's `watch`, which wakes its receivers in random order | `Notify`, a channel for each receiver, or `--cfg tokio_unstable` |
-/// | tokio's `Instant` of another process or of the script | durations, [`now`](Self::now), [`SystemClock`](crate::SystemClock) |
+/// | tokio's `Instant` of another process or of the script | durations, [`now`](Self::now), [`SystemClock`](crate::time::SystemClock) |
 /// | the ids of tokio's tasks, and the order in which a crash runs the destructors of several tasks | a plan [without destructors](super::FaultPlan#destructors) |
 /// | random numbers and ids | [`random_below`](Self::random_below), [`random_duration`](Self::random_duration); in a task, a generator with a seed from `random_below` |
 /// | files and statics that outlive a run | new files and values inside the workload |
@@ -384,7 +384,7 @@ impl Sim {
     }
 
     /// Records that the holder got this reason for the loss of its lease.
-    pub fn record_loss(&self, tenure: usize, reason: crate::LossReason) {
+    pub fn record_loss(&self, tenure: usize, reason: crate::expiry::holder::LossReason) {
         self.recorder().record_loss(tenure, reason);
     }
 

@@ -529,7 +529,7 @@ mod tests {
     fn the_page_shows_leases_tenures_and_leaders() {
         let mut history = valid_history();
         history.leaders = vec![LeaderRecord { agent: 1, term: 4, from: S, until: 9 * S }];
-        let name = crate::Name::new("a").unwrap();
+        let name = crate::types::Name::new("a").unwrap();
         let write = |at, token, admitted| FencedWrite::new(at, 0, name.clone(), Token::new(token), admitted);
         history.writes = vec![write(5 * S, 1, true), write(22 * S, 1, false)];
         let page = timeline(&history, &[], "");

@@ -21,10 +21,12 @@ use super::{
     sim::Sim,
 };
 use crate::{
-    AcquireError, Agent, Fence, Lease, LeaseRequest, Mode, Name, ReadError, ReleaseError, Released,
-    RenewError, Token, TransferError, TransferTo,
+    Agent, Fence, Lease, Token,
+    error::{AcquireError, ReadError, ReleaseError, RenewError},
+    lease::{LeaseRequest, Released, TransferError},
     runtime::{Either, select2},
-    types::limits::METADATA_BYTES_MAX,
+    state_machine::TransferTo,
+    types::{Mode, Name, limits::METADATA_BYTES_MAX},
 };
 
 const MS: Duration = Duration::from_millis(1);
@@ -228,7 +230,7 @@ async fn revoke(workload: &Workload, agent: usize, handle: &Agent, name: &Name) 
     let call = workload.start_call(agent, name, CallRequest::Revoke);
     let revoked = if workload.sim.random_below(3) == 0 {
         let successor = (agent + 1) % workload.sim.agents();
-        let Ok(successor) = crate::AgentName::new(format!("agent-{successor}")) else { return };
+        let Ok(successor) = crate::types::AgentName::new(format!("agent-{successor}")) else { return };
         handle.transfer(name.as_str(), &successor, "for a change").await
     } else {
         handle.revoke(name.as_str(), "for a change").await
@@ -420,7 +422,7 @@ async fn transfer(
         0 => TransferTo::First,
         _ => {
             let successor = workload.sim.random_below(workload.sim.agents() as u64);
-            TransferTo::Agent(crate::AgentName::new(format!("agent-{successor}")).ok()?)
+            TransferTo::Agent(crate::types::AgentName::new(format!("agent-{successor}")).ok()?)
         }
     };
     let call =

@@ -58,12 +58,12 @@ pub struct ClientBuilder {
 #[cfg(feature = "tls")]
 impl Client {
     /// Starts to configure a client with the name, the role, the addresses and the cluster name in a ticket. It uses mDNS if the
-    /// ticket [says so](crate::Ticket::with_lan).
-    pub fn from_ticket(ticket: crate::Ticket) -> ClientBuilder {
+    /// ticket [says so](crate::security::Ticket::with_lan).
+    pub fn from_ticket(ticket: crate::transport::Ticket) -> ClientBuilder {
         let builder = Self::builder(ticket.name().as_str()).agents(ticket.addresses());
         let builder = ClientBuilder { uses_lan: ticket.uses_lan(), ..builder };
         let builder = ticket.cluster_name().into_iter().fold(builder, ClientBuilder::cluster_name);
-        builder.tls(crate::Tls::from_ticket(ticket))
+        builder.tls(crate::transport::Tls::from_ticket(ticket))
     }
 }
 
@@ -159,7 +159,7 @@ impl ClientBuilder {
     }
 
     /// For an operator's tool that makes a few requests and ends. If other clients have used up an agent's
-    /// [connections](crate::Quotas::connections), this client gets one of a few spare ones. The agent closes a spare
+    /// [connections](crate::settings::Quotas::connections), this client gets one of a few spare ones. The agent closes a spare
     /// connection after 10 s, so don't hold leases or watch with such a client.
     pub fn short_lived(mut self) -> Self {
         self.is_short_lived = true;
@@ -205,7 +205,7 @@ impl ClientBuilder {
     /// limits the client: a reader can only read, and only a member can also change the membership. Without
     /// certificates, every address must be on loopback.
     #[cfg(feature = "tls")]
-    pub fn tls(mut self, tls: crate::Tls) -> Self {
+    pub fn tls(mut self, tls: crate::transport::Tls) -> Self {
         self.security.tls = Some(tls);
         self
     }
@@ -214,7 +214,7 @@ impl ClientBuilder {
     /// [`Client::from_ticket`] makes one with fewer. Together with [`tls`](Self::tls) or
     /// [`danger_plaintext`](Self::danger_plaintext), it works as [for an agent](crate::AgentBuilder::secret).
     #[cfg(feature = "tls")]
-    pub fn secret(mut self, secret: crate::Secret) -> Self {
+    pub fn secret(mut self, secret: crate::transport::Secret) -> Self {
         self.security.secret = Some(secret);
         self
     }

@@ -148,7 +148,7 @@ impl FailoverClient {
     }
 
     #[cfg(feature = "tls")]
-    pub(super) fn certificate(&self, address: &str) -> Option<crate::Certificate> {
+    pub(super) fn certificate(&self, address: &str) -> Option<crate::transport::Certificate> {
         self.connection().transport.certificate(address)
     }
 

@@ -59,7 +59,7 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(28);
 /// reachable. An address may be a TCP load balancer: the client connects to it again when its agent fails.
 ///
 /// Cheap to clone; all clones are the same client. Dropping the last clone closes the client in the background, and
-/// its leases are lost with [`LossReason::ClientClosed`](crate::LossReason::ClientClosed). [`close`](Self::close)
+/// its leases are lost with [`LossReason::ClientClosed`](crate::errors::LossReason::ClientClosed). [`close`](Self::close)
 /// waits for that.
 ///
 /// ```no_run
@@ -106,7 +106,7 @@ impl Deref for Client {
 
 impl Client {
     /// Configures a client with this name, 1 to 128 bytes. Others see the name as the holder of the client's leases.
-    /// Give each client its own: [`lock_delay`](crate::LeaseRequest::lock_delay) and
+    /// Give each client its own: [`lock_delay`](crate::leases::LeaseRequest::lock_delay) and
     /// [`transfer`](ClusterHandle::transfer) identify holders by name.
     pub fn builder(name: impl Into<String>) -> ClientBuilder {
         ClientBuilder::new(name.into())
@@ -217,7 +217,7 @@ impl Client {
     /// The certificate of the agent at this address. `None` without TLS, or if the client is not connected to that
     /// agent; call [`status_of`](Self::status_of) first.
     #[cfg(feature = "tls")]
-    pub fn certificate_of(&self, address: &str) -> Option<crate::Certificate> {
+    pub fn certificate_of(&self, address: &str) -> Option<crate::transport::Certificate> {
         self.shared.requester.certificate(address)
     }
 

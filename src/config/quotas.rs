@@ -58,9 +58,9 @@ use crate::{
 ///
 /// | the acquire | error |
 /// | --- | --- |
-/// | got no turn at the agent | [`Unavailable`](crate::AcquireError::Unavailable) |
-/// | got its turn, but no answer | [`Unknown`](crate::AcquireError::Unknown) |
-/// | has only waited behind other acquires of its own process | [`TimedOut`](crate::AcquireError::TimedOut), or `Unavailable` if an agent has refused this client in the last 30 s |
+/// | got no turn at the agent | [`Unavailable`](crate::errors::AcquireError::Unavailable) |
+/// | got its turn, but no answer | [`Unknown`](crate::errors::AcquireError::Unknown) |
+/// | has only waited behind other acquires of its own process | [`TimedOut`](crate::errors::AcquireError::TimedOut), or `Unavailable` if an agent has refused this client in the last 30 s |
 ///
 /// One client can have any number of waiters. Up to 768 learn of their grant at once, preferably those at the front of a
 /// queue. The others poll: every second with 1,600 waiters, and every 5 s with 8,000 or more.
@@ -188,7 +188,6 @@ struct QuotaEntry<'a> {
 impl Quotas {
     /// Sets the quota with this name. False if there is none. Starting an agent checks the values.
     pub fn set(&mut self, name: &str, value: usize) -> bool {
-        let name = crate::interface::aliases::quota(name);
         let found = self.entries().into_iter().find(|quota| quota.name == name);
         found.map(|quota| *quota.value = value).is_some()
     }

@@ -27,7 +27,13 @@ use crate::{
 /// within seconds, if another voter would need less, and at most a quarter as long. The next leader stays for at least a minute.
 /// A leader that can't apply committed entries hands over after about 2 s, if a majority of the others can write. Slow DNS delays
 /// starts and first connections; later connections use the last answer.
+///
+/// ```
+/// let mut timing = leasehold::settings::Timing::fast_lan();
+/// timing.ttl = std::time::Duration::from_secs(3);
+/// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Timing {
     /// The interval between two heartbeats of the leader. Default 100 ms.
     ///
@@ -56,7 +62,7 @@ pub struct Timing {
     /// Hazard: if the real drift is larger, two agents can hold the same name, and only fencing tokens
     /// protect your data.
     pub clock_drift_max: Drift,
-    /// The default of `ttl_max`, which belongs to the profile. It is public so that `..Timing::default()` compiles.
+    /// The default of `ttl_max`, which belongs to the profile. It is public for the tests.
     #[doc(hidden)]
     pub ttl_max_default: Duration,
 }

@@ -17,7 +17,7 @@ fn parse_item(item: &str) -> Result<(&'static str, usize), String> {
         return Err(format!("{item:?} has no name; write NAME=N, and no commas inside the number"));
     }
     let (name, number) = item.split_once(['=', ':']).unwrap_or((item, ""));
-    let (name, number) = (crate::interface::aliases::quota(name.trim()), number.trim());
+    let (name, number) = (name.trim(), number.trim());
     let names = Quotas::names();
     let Some(name) = names.iter().copied().find(|known| known.eq_ignore_ascii_case(&name.replace('-', "_")))
     else {

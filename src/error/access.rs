@@ -1,4 +1,4 @@
-//! Errors of an [`Access`](crate::Access) and its write guard.
+//! Errors of an [`Access`](crate::write_leases::Access) and its write guard.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use crate::{
     types::{Diagnose, Diagnostic, Token, text},
 };
 
-/// Why an [`Access`](crate::Access) gave no write guard, or why a guard was not released. Errors of the
+/// Why an [`Access`](crate::write_leases::Access) gave no write guard, or why a guard was not released. Errors of the
 /// provider itself are returned unchanged.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -40,7 +40,7 @@ pub enum AccessError {
         /// How long the response took.
         elapsed: Duration,
     },
-    /// The time of [`write_within`](crate::Access::write_within) has ended. *No effect*, unless `has_unknown_effect` is
+    /// The time of [`write_within`](crate::write_leases::Access::write_within) has ended. *No effect*, unless `has_unknown_effect` is
     /// set: then a lease may have been granted, and expires.
     #[non_exhaustive]
     TimedOut {
@@ -121,7 +121,7 @@ impl AccessError {
 #[error("{}", self.diagnostic())]
 #[non_exhaustive]
 pub struct WriteLost {
-    /// The write lease, as [`WriteLease`](crate::WriteLease) prints it.
+    /// The write lease, as [`WriteLease`](crate::write_leases::WriteLease) prints it.
     pub lease: String,
     /// Its fencing token, if it had one.
     pub token: Option<Token>,

@@ -70,7 +70,7 @@ pub enum AcquireError {
         /// The mode of the lease.
         mode: Mode,
     },
-    /// *No effect*: the job runs once per period ([`LeaseRequest::once_per`](crate::LeaseRequest::once_per)). It has run in
+    /// *No effect*: the job runs once per period ([`LeaseRequest::once_per`](crate::leases::LeaseRequest::once_per)). It has run in
     /// this period, or runs now. If that run [has failed](RunInfo::has_failed), the job's work is not done.
     AlreadyRan {
         /// The name.
@@ -121,7 +121,7 @@ pub enum AcquireError {
     /// *No effect*: the names can't be requested together, or not with these options.
     #[error(transparent)]
     InvalidSet(#[from] SetError),
-    /// *Nothing is held*: a [watchdog](crate::LeaseRequest::watchdog) couldn't keep its promise in this process, or with this ttl.
+    /// *Nothing is held*: a [watchdog](crate::leases::LeaseRequest::watchdog) couldn't keep its promise in this process, or with this ttl.
     #[non_exhaustive]
     Watchdog {
         /// The cause and the remedy.

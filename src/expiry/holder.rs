@@ -41,7 +41,7 @@ const LONGEST_PAUSE_DIVISOR: u32 = 6;
 #[error("{}", self.diagnostic())]
 pub enum LossReason {
     /// No renewal was answered for a whole ttl. The process couldn't reach a majority of the agents (or
-    /// another provider of its lease), or it was suspended. With a [watchdog](crate::LeaseRequest::watchdog), 70 % of the
+    /// another provider of its lease), or it was suspended. With a [watchdog](crate::leases::LeaseRequest::watchdog), 70 % of the
     /// ttl are enough.
     RenewalTimeout {
         /// The ttl of the lease.
@@ -83,7 +83,7 @@ pub enum LossReason {
     ClusterLost,
     /// The client in this process was closed, so nothing renews its leases.
     ClientClosed,
-    /// The [`Access`](crate::Access) of the lease was closed. Without a watchdog, that has released the lease.
+    /// The [`Access`](crate::write_leases::Access) of the lease was closed. Without a watchdog, that has released the lease.
     AccessClosed,
     /// The holder released the lease.
     Released,

@@ -5,7 +5,7 @@
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let network = leasehold::InProcessNetwork::new(1);
+//! # let network = leasehold::settings::InProcessNetwork::new(1);
 //! # let agent = leasehold::Agent::builder("agent-a").listen("127.0.0.1:7101").founders(["127.0.0.1:7101"])
 //! #     .network(&network).start().await?;
 //! use leasehold::http::HttpApi;

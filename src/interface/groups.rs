@@ -7,7 +7,7 @@ pub mod leases {
         state_machine::{
             HolderInfo, LockDelayInfo, NameReport, NewHolder, Revocation, RunInfo, TransferTo, WaiterInfo,
         },
-        types::{LeaseId, Mode, Name, SetInfo},
+        types::{LeaseId, Mode, Name, SetInfo, look_alike},
     };
 }
 
@@ -41,9 +41,9 @@ pub mod members {
 
 /// The builders of agents and clients, and their settings.
 pub mod settings {
+    #[doc(no_inline)]
+    pub use crate::{AgentBuilder, ClientBuilder};
     pub use crate::{
-        agent::AgentBuilder,
-        client::ClientBuilder,
         config::{Quotas, Timing},
         transport::InProcessNetwork,
     };
@@ -67,6 +67,11 @@ pub mod time {
         runtime::clock::{Clock, ManualClock, SystemClock},
         types::{Drift, Moment},
     };
+}
+
+/// Converts old data directories. See [the manual](crate::operations::upgrades).
+pub mod upgrades {
+    pub use crate::migration::{Migration, migrate};
 }
 
 /// One writer and many readers, with a lease from a cluster, this process, a file or another system.

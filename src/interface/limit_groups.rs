@@ -1,8 +1,8 @@
 //! The fixed limits that a program or an operator can reach.
 
-// `src/types/limits.rs` also has the sizes of internal buffers and messages. The documentation doesn't show these.
+// For the `leasehold` program and the tests.
 #[doc(hidden)]
-pub use crate::{interface::aliases::limits::*, types::limits::*};
+pub use crate::types::limits::{FRAME_BYTES_MAX, REQUESTS_IN_FLIGHT_MAX};
 
 /// Names, durations and numbers of leases.
 pub mod leases {

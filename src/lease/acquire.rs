@@ -124,7 +124,7 @@ impl LeaseRequest {
     /// A fleet with `--expect` refuses a ttl above its [`--ttl-max`](crate::operations::cluster#the-longest-ttl). Raising `--ttl`
     /// doesn't raise that limit.
     ///
-    /// [`Timing::ttl_min`]: crate::Timing::ttl_min
+    /// [`Timing::ttl_min`]: crate::settings::Timing::ttl_min
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
         self
@@ -167,7 +167,7 @@ impl LeaseRequest {
         self
     }
 
-    /// Asks for the lease of a [`LeaseGuard`](crate::LeaseGuard). Its user knows only a date of expiry, so nothing but a release or the
+    /// Asks for the lease of a [`LeaseGuard`](crate::write_leases::LeaseGuard). Its user knows only a date of expiry, so nothing but a release or the
     /// ttl may end it.
     pub(crate) fn for_guard(mut self) -> Self {
         self.is_guard = true;
@@ -225,7 +225,7 @@ impl LeaseRequest {
     /// ```
     ///
     /// The acquire fails with [`AcquireError::Watchdog`] outside of Linux, in process 1 of a container, with a custom
-    /// [`Clock`](crate::Clock), and with a ttl below 2 s.
+    /// [`Clock`](crate::time::Clock), and with a ttl below 2 s.
     ///
     /// # Hazards
     ///

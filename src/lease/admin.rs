@@ -49,7 +49,7 @@ impl ClusterHandle {
     /// [`RevokeError`]: each variant says whether the revocation may have had an effect. Each lease is revoked by itself. If that
     /// succeeds only for some, [`RevokeError::Partial`] lists them.
     ///
-    /// [`LossReason::Revoked`]: crate::LossReason::Revoked
+    /// [`LossReason::Revoked`]: crate::errors::LossReason::Revoked
     pub async fn revoke(&self, name: &str, reason: &str) -> Result<Vec<HolderInfo>, RevokeError> {
         self.revoke_for(name, reason, None).await
     }
@@ -64,7 +64,7 @@ impl ClusterHandle {
     /// As [`revoke`](Self::revoke), and [`RevokeError::NoSuchWaiter`], [`RevokeError::AlreadyHeld`],
     /// [`RevokeError::SeveralHolders`].
     ///
-    /// [`LossReason::Transferred`]: crate::LossReason::Transferred
+    /// [`LossReason::Transferred`]: crate::errors::LossReason::Transferred
     pub async fn transfer(
         &self,
         name: &str,
@@ -229,7 +229,7 @@ impl ClusterHandle {
     /// name of a set counts 256 bytes more.
     ///
     /// Acquires beyond the budget are refused. Nothing is taken away if more than the new budget is in use.
-    /// [`StatusReport::memory_used`](crate::StatusReport::memory_used) shows how much that is.
+    /// [`StatusReport::memory_used`](crate::members::StatusReport::memory_used) shows how much that is.
     ///
     /// Not cancel-safe: after dropping the future, the budget may be changed or not. Calling it again is harmless.
     ///

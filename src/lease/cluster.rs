@@ -33,7 +33,7 @@ pub(super) type HeartbeatRecorder = Box<dyn Fn(Token) -> super::Result<()> + Sen
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> leasehold::Result<()> {
-/// # let network = leasehold::InProcessNetwork::new(1);
+/// # let network = leasehold::settings::InProcessNetwork::new(1);
 /// # let agent = leasehold::Agent::builder("agent-a").listen("127.0.0.1:7101").founders(["127.0.0.1:7101"])
 /// #     .network(&network).start().await?;
 /// use leasehold::ClusterHandle;
@@ -160,7 +160,7 @@ impl ClusterHandle {
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> leasehold::Result<()> {
-    /// # let network = leasehold::InProcessNetwork::new(1);
+    /// # let network = leasehold::settings::InProcessNetwork::new(1);
     /// # let agent = leasehold::Agent::builder("agent-a").listen("127.0.0.1:7101").founders(["127.0.0.1:7101"])
     /// #     .network(&network).start().await?;
     /// let lease = agent.lease_all(["accounts/7", "accounts/3"]).subtree("reports").acquire().await?;

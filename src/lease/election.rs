@@ -34,7 +34,7 @@ use crate::{
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> leasehold::Result<()> {
-/// # let network = leasehold::InProcessNetwork::new(1);
+/// # let network = leasehold::settings::InProcessNetwork::new(1);
 /// # let agent = leasehold::Agent::builder("agent-a").listen("127.0.0.1:7101").founders(["127.0.0.1:7101"])
 /// #     .network(&network).start().await?;
 /// let election = agent.election("scheduler")?;
@@ -309,7 +309,7 @@ pub struct Observer {
 #[non_exhaustive]
 pub struct Leader {
     /// The agent's name.
-    pub agent: crate::AgentName,
+    pub agent: crate::types::AgentName,
     /// Its fencing token: larger than those of all earlier leaders.
     pub token: Token,
     /// The proposal of its campaign.

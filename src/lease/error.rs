@@ -73,7 +73,7 @@ pub enum Error {
         /// The error in the lease id.
         detail: String,
     },
-    /// A [`WriteLeaseProvider`](crate::WriteLeaseProvider) failed with an error of its own. Its documentation
+    /// A [`WriteLeaseProvider`](crate::write_leases::WriteLeaseProvider) failed with an error of its own. Its documentation
     /// says whether the call may have had an effect.
     #[error(transparent)]
     Provider(Box<dyn std::error::Error + Send + Sync>),

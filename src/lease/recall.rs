@@ -6,7 +6,7 @@ use super::Lease;
 use crate::{expiry::holder::LossReason, runtime};
 
 impl Lease {
-    /// Whether it was requested with a [watchdog](crate::LeaseRequest::watchdog).
+    /// Whether it was requested with a [watchdog](crate::leases::LeaseRequest::watchdog).
     #[must_use]
     pub fn has_watchdog(&self) -> bool {
         self.state.has_watchdog()
@@ -56,7 +56,7 @@ impl Lease {
     /// An agent of the same process starts, and lets the lease expire. After a reboot, and on systems other than Linux and macOS,
     /// a start ends no leases.
     ///
-    /// A [watchdog](crate::LeaseRequest::watchdog) stays armed until the lease is dropped or released. So keep it while the work runs.
+    /// A [watchdog](crate::leases::LeaseRequest::watchdog) stays armed until the lease is dropped or released. So keep it while the work runs.
     ///
     /// Needs no runtime and no network. Does nothing after a release or a transfer.
     pub fn leave_to_expire(&self) {

@@ -56,7 +56,7 @@ impl Lease {
     /// Except in that case, the lease ends at the first poll. Cancel-safe: after dropping the future, the transfer
     /// continues in the background. If there is no such waiter then, the lease is released.
     ///
-    /// With a [watchdog](crate::LeaseRequest::watchdog), close the resource before the call: the waiter may begin although the answer is
+    /// With a [watchdog](crate::leases::LeaseRequest::watchdog), close the resource before the call: the waiter may begin although the answer is
     /// late or lost. The call ends at the lease's deadline, and nothing continues in the background. A lease in the error keeps the
     /// watchdog. Any other error drops the lease, and so gives it up.
     ///
@@ -65,7 +65,7 @@ impl Lease {
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let network = leasehold::InProcessNetwork::new(1);
+    /// # let network = leasehold::settings::InProcessNetwork::new(1);
     /// # let agent = leasehold::Agent::builder("agent-a").listen("127.0.0.1:7101").founders(["127.0.0.1:7101"])
     /// #     .network(&network).start().await?;
     /// use leasehold::{errors::TransferError, members::AgentName};
@@ -87,7 +87,7 @@ impl Lease {
 
     /// The same as [`transfer`](Self::transfer), for a lease that several tasks share in an `Arc`. From the first poll on,
     /// [`check`](Self::check) fails for all of them. If there is no such waiter, they can go on with the lease in the error.
-    /// After any other error, and after dropping the future, a [watchdog](crate::LeaseRequest::watchdog) stays armed
+    /// After any other error, and after dropping the future, a [watchdog](crate::leases::LeaseRequest::watchdog) stays armed
     /// until this lease is dropped or released. Unless the waiter has got the name, it then expires.
     ///
     /// # Errors

@@ -34,12 +34,12 @@ const PAUSE: Duration = Duration::from_millis(200);
 ///
 /// An agent's watch reports the changes that the agent's own replica applies, without network traffic. A client's
 /// watch asks one agent, and continues at the next if that one doesn't answer, or is cut off from the majority. Both
-/// may be behind the leader, and log a warning while they reach no majority. If a watch has missed changes, it reports that ([`ChangeKind::CurrentLeases`](crate::ChangeKind::CurrentLeases) with
+/// may be behind the leader, and log a warning while they reach no majority. If a watch has missed changes, it reports that ([`ChangeKind::CurrentLeases`](crate::events::ChangeKind::CurrentLeases) with
 /// `lagged`).
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> leasehold::Result<()> {
-/// # let network = leasehold::InProcessNetwork::new(1);
+/// # let network = leasehold::settings::InProcessNetwork::new(1);
 /// # let agent = leasehold::Agent::builder("agent-a").listen("127.0.0.1:7101").founders(["127.0.0.1:7101"])
 /// #     .network(&network).start().await?;
 /// use leasehold::events::ChangeKind;
@@ -113,7 +113,7 @@ impl Watch {
         self.starting_after(Some(index))
     }
 
-    /// Reports the current leases first, as [`ChangeKind::CurrentLeases`](crate::ChangeKind::CurrentLeases), then all
+    /// Reports the current leases first, as [`ChangeKind::CurrentLeases`](crate::events::ChangeKind::CurrentLeases), then all
     /// later changes.
     pub fn with_current_leases(self) -> Self {
         self.starting_after(None)

@@ -110,7 +110,10 @@ pub use self::{
 };
 use crate::{
     client::Client,
-    runtime::{self, BoxFuture, HostSettings, paths::GivenPath},
+    runtime::{
+        self, BoxFuture, HostSettings,
+        paths::{StatePath, program_path},
+    },
 };
 
 /// The variable that replaces the user's directory.
@@ -141,8 +144,8 @@ pub const HOST_AGENT_COMMAND: &str = "host-agent";
 #[derive(Debug, Clone)]
 #[must_use = "call connect() to connect"]
 pub struct Local {
-    directory: Option<GivenPath>,
-    program: Option<GivenPath>,
+    directory: Option<StatePath>,
+    program: Option<PathBuf>,
     unreachable_wait: Duration,
     host: HostSettings,
 }
@@ -158,7 +161,7 @@ impl Local {
     pub fn new() -> Self {
         let directory = std::env::var_os(DIRECTORY_VARIABLE).filter(|value| !value.is_empty());
         Self {
-            directory: directory.map(|path| GivenPath::new(path.into())),
+            directory: directory.map(|path| StatePath::new(path.into())),
             program: None,
             unreachable_wait: UNREACHABLE_WAIT,
             host: HostSettings::default(),
@@ -171,14 +174,14 @@ impl Local {
     /// Without it, the agent runs in this process until the client is closed, and then the next client that needs it takes over.
     /// While this process is suspended, the others can't renew their leases.
     pub fn program(mut self, path: impl Into<PathBuf>) -> Self {
-        self.program = Some(GivenPath::of_program(path.into()));
+        self.program = Some(program_path(path.into()));
         self
     }
 
     /// Another directory, for tests. It is created if it is missing, and only this user may enter it from then on. Programs with
     /// different directories don't exclude each other.
     pub fn directory(mut self, path: impl Into<PathBuf>) -> Self {
-        self.directory = Some(GivenPath::new(path.into()));
+        self.directory = Some(StatePath::new(path.into()));
         self
     }
 

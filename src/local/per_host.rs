@@ -9,7 +9,7 @@ use crate::{
     environment::AgentVariables,
     error::ConnectError,
     lease::Error,
-    runtime::{self, BoxFuture, paths::GivenPath},
+    runtime::{self, BoxFuture, paths::program_path},
     types::{Diagnose, Diagnostic, text, user},
 };
 
@@ -45,7 +45,7 @@ pub struct PerHost {
     expect(dead_code, reason = "no agent is started there")
 )]
 pub(super) struct AgentCommand {
-    pub(super) program: GivenPath,
+    pub(super) program: PathBuf,
     pub(super) settings: AgentVariables,
     pub(super) environment: Vec<(OsString, OsString)>,
     pub(super) directory: Option<PathBuf>,
@@ -71,18 +71,13 @@ impl PerHost {
             return Err(ConfigError { faults: vec![fault] });
         }
         let (environment, directory) = (std::env::vars_os().collect(), std::env::current_dir().ok());
-        let agent = AgentCommand {
-            program: GivenPath::of_program("leasehold".into()),
-            settings,
-            environment,
-            directory,
-        };
+        let agent = AgentCommand { program: "leasehold".into(), settings, environment, directory };
         Ok(Self { client: ClientBuilder::from_env()?, agent })
     }
 
     /// The `leasehold` binary, which runs the agent. The default is the binary in `PATH`.
     pub fn program(mut self, path: impl Into<PathBuf>) -> Self {
-        self.agent.program = GivenPath::of_program(path.into());
+        self.agent.program = program_path(path.into());
         self
     }
 

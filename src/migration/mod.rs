@@ -4,7 +4,6 @@
 //! | --- | --- |
 //! | `old_files.rs`, `old_log.rs` | read and verify the files of format 3 |
 //! | `raft_state.rs`, `lease_table.rs` | convert each stored value |
-//! | `renames.md` | the changes to a user's programs, as part of the documentation of [`migrate`] |
 //!
 //! # Why each directory can be converted on its own
 //!
@@ -100,13 +99,13 @@ pub enum Migration {
 ///
 /// ```
 /// # let data_dir = tempfile::tempdir().unwrap();
-/// if let leasehold::Migration::Migrated { old_content, .. } = leasehold::migrate(&data_dir)? {
+/// use leasehold::upgrades::{Migration, migrate};
+///
+/// if let Migration::Migrated { old_content, .. } = migrate(&data_dir)? {
 ///     println!("the old content is in {old_content:?}");
 /// }
-/// # Ok::<(), leasehold::StorageError>(())
+/// # Ok::<(), leasehold::errors::StorageError>(())
 /// ```
-///
-#[cfg_attr(any(doc, doctest), doc = include_str!("renames.md"))]
 pub fn migrate(data_dir: impl AsRef<Path>) -> Result<Migration, StorageError> {
     migrate_path(data_dir.as_ref())
 }

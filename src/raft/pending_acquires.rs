@@ -110,8 +110,9 @@ mod tests {
 
     use super::*;
     use crate::{
-        LeaseId, NodeId, Token,
+        Token,
         state_machine::{Command, Entry},
+        types::{LeaseId, NodeId},
     };
 
     fn acquire(id: u128, agent: &str, name: &str) -> Acquire {

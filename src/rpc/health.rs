@@ -46,9 +46,9 @@ pub struct ClusterHealth {
     /// The zones with reachable voters, and their votes. Empty if the zones are unknown, and during a change. Not serialized.
     #[serde(skip)]
     pub zone_votes: BTreeMap<String, usize>,
-    /// The leader's warnings about zones and mixed storage, with their remedies. They are for people, and may change. Not serialized.
+    /// The leader's warnings about zones and mixed storage, with their remedies.
     #[serde(skip)]
-    pub warnings: Vec<String>,
+    pub(crate) warnings: Vec<String>,
 }
 
 impl ClusterHealth {
@@ -58,7 +58,7 @@ impl ClusterHealth {
         self.expected_voters.unwrap_or(self.voters).saturating_sub(1) / 2
     }
 
-    /// The [warnings](Self::warnings), and one for each other cluster that is known. They are for people, and may change.
+    /// The warnings about zones, mixed storage and other clusters, with their remedies. They are for people, and may change.
     #[must_use]
     pub fn all_warnings(&self) -> Vec<String> {
         let mut warnings = self.warnings.clone();

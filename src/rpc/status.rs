@@ -11,6 +11,7 @@ use crate::{
 
 /// The status of an agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct StatusReport {
     /// The name of the agent.
     pub agent: AgentName,
@@ -65,6 +66,7 @@ impl StatusReport {
 
 /// A member, as the membership lists it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct MemberStatus {
     /// Its node id.
     pub node: NodeId,

@@ -64,7 +64,7 @@ impl Filter {
 #[non_exhaustive]
 pub struct Change {
     /// The log index of the command that caused the change. One command can cause several changes, in order. To
-    /// continue after this index, at any agent, call [`Watch::since`](crate::Watch::since).
+    /// continue after this index, at any agent, call [`Watch::since`](crate::events::Watch::since).
     pub index: u64,
     /// When it happened, by the wall clock of the leader. Of [`ChangeKind::CurrentLeases`]: when they were read.
     #[serde(with = "unix_ms")]
@@ -167,7 +167,7 @@ pub enum ChangeKind {
         /// agent doesn't remember the index that it asked for. False if it asked for the current leases
         /// ([`Watch::with_current_leases`]).
         ///
-        /// [`Watch::with_current_leases`]: crate::Watch::with_current_leases
+        /// [`Watch::with_current_leases`]: crate::events::Watch::with_current_leases
         lagged: bool,
     },
 }

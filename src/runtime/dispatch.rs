@@ -186,7 +186,7 @@ where
     Task(TaskKind::Simulated(receiver))
 }
 
-/// Sleeps. On Linux, the timer stops while the machine is suspended, so read the [`Clock`](crate::Clock)
+/// Sleeps. On Linux, the timer stops while the machine is suspended, so read the [`Clock`](crate::time::Clock)
 /// again afterwards.
 pub(crate) async fn sleep(span: Duration) {
     // The simulation must be dropped before the await, because it belongs to one thread.

@@ -44,14 +44,6 @@ mod switch {
             impl InjectedBug {
                 /// All bugs. Later releases have more.
                 pub const KNOWN: &[Self] = &[$(Self::$bug),*];
-
-                /// The bugs of release 0.1.0. The length is a part of the type, so later ones are only in
-                /// [`KNOWN`](Self::KNOWN).
-                pub const ALL: [Self; 41] = {
-                    let mut released = [Self::KNOWN[0]; 41];
-                    released.copy_from_slice(Self::KNOWN.split_at(41).0);
-                    released
-                };
             }
         };
     }

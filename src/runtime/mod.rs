@@ -105,7 +105,7 @@ pub(crate) use {
 /// embeds an agent most of its build time.
 pub(crate) use futures_util::future::BoxFuture;
 
-/// How long to sleep before a deadline of the lease [`Clock`](crate::Clock). Then read that clock again.
+/// How long to sleep before a deadline of the lease [`Clock`](crate::time::Clock). Then read that clock again.
 ///
 /// NTP doesn't steer that clock, but can make timers up to 10 % slower. So a timer for the whole time would fire
 /// after the deadline. For the last milliseconds, the error doesn't matter.

@@ -1,57 +1,42 @@
 //! Paths that are used after the call that took them. The program may change its working directory meanwhile.
 
-use std::{
-    fmt,
-    path::{Path, PathBuf},
-    sync::OnceLock,
-};
+use std::path::{Path, PathBuf};
 
-/// A path that one call takes, and a later one uses first.
-#[derive(Clone)]
-pub(crate) struct GivenPath {
+use crate::types::{Diagnostic, text};
+
+/// The path of a data directory or a lock file, which one call takes and a later one opens.
+#[derive(Debug, Clone)]
+pub(crate) struct StatePath {
     written: PathBuf,
-    when_given: PathBuf,
-    chosen: OnceLock<PathBuf>,
+    absolute: PathBuf,
 }
 
-impl GivenPath {
+impl StatePath {
     pub(crate) fn new(written: PathBuf) -> Self {
-        Self { when_given: absolute_path(written.clone()), written, chosen: OnceLock::new() }
+        Self { absolute: absolute_path(written.clone()), written }
     }
 
-    /// The same, but a plain name stays as it is, for the search in `PATH`.
-    #[cfg(feature = "tls")]
-    pub(crate) fn of_program(written: PathBuf) -> Self {
-        let mut path = Self::new(written);
-        if path.written.components().count() == 1 {
-            path.chosen = path.written.clone().into();
+    pub(crate) fn get(&self) -> &Path {
+        &self.absolute
+    }
+
+    /// Refuses a missing path that exists in the present working directory. Release 0.1.8 uses that one, and an empty one in its place
+    /// would forget votes and holders.
+    pub(crate) fn check(&self) -> Result<(), Diagnostic> {
+        let present = absolute_path(self.written.clone());
+        if present == self.absolute || self.absolute.exists() || !present.exists() {
+            return Ok(());
         }
-        path
-    }
-
-    /// The path to use. The first call decides it.
-    pub(crate) fn resolve(&self) -> &Path {
-        self.chosen.get_or_init(|| {
-            let present = absolute_path(self.written.clone());
-            if present == self.when_given || self.when_given.exists() || !present.exists() {
-                return self.when_given.clone();
-            }
-
-            // Release 0.1.6 resolves a path at its use. A new directory or lock file in its place would forget votes and holders.
-            tracing::warn!(
-                "{:?} is missing, so {present:?} in the new working directory is used; give an absolute path",
-                self.when_given
-            );
-            present
-        })
+        let absolute = &self.absolute;
+        Err(text!["{absolute:?} is missing, but {present:?} exists in the new working directory"]
+            .help("give the absolute path of the one that you mean"))
     }
 }
 
-/// Decides nothing, so that a line in the log doesn't change the path.
-impl fmt::Debug for GivenPath {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.chosen.get().unwrap_or(&self.written).fmt(f)
-    }
+/// [`absolute_path`], but a plain name stays as it is, for the search in `PATH`.
+#[cfg(feature = "tls")]
+pub(crate) fn program_path(path: PathBuf) -> PathBuf {
+    if path.components().count() == 1 { path } else { absolute_path(path) }
 }
 
 /// The absolute form of this path. Symbolic links stay, because mounted secrets are replaced through them.

@@ -74,7 +74,7 @@ where
     })
 }
 
-/// Sleeps. On Linux, the timer stops while the machine is suspended, so read the [`Clock`](crate::Clock)
+/// Sleeps. On Linux, the timer stops while the machine is suspended, so read the [`Clock`](crate::time::Clock)
 /// again afterwards.
 #[expect(clippy::disallowed_methods, reason = "the library sleeps here")]
 pub(crate) async fn sleep(span: Duration) {

@@ -2,7 +2,7 @@
 //! these events.
 //!
 //! Events carry lease ids. A lease id is a secret, so events never leave the process: watchers get a
-//! [`Change`](crate::Change) instead.
+//! [`Change`](crate::events::Change) instead.
 
 use std::fmt;
 
@@ -195,7 +195,7 @@ impl fmt::Display for EndReason {
     }
 }
 
-/// Why a lease or a waiter has expired. [`PastEvent`](crate::events::PastEvent) and [`Change`](crate::Change) have it.
+/// Why a lease or a waiter has expired. [`PastEvent`](crate::events::PastEvent) and [`Change`](crate::events::Change) have it.
 ///
 /// Encoded by position: append variants, never move or remove one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -48,11 +48,11 @@ pub struct HolderInfo {
     /// Present if the lease is on a subtree or on several names.
     #[serde(with = "Since::<SETS_VERSION>")]
     pub set: Option<SetInfo>,
-    /// Only in [`AcquireError::Held`](crate::AcquireError::Held): the earlier waiter that needs the name, if no lease on the name
+    /// Only in [`AcquireError::Held`](crate::errors::AcquireError::Held): the earlier waiter that needs the name, if no lease on the name
     /// itself is in the way. Then all other fields describe a lease that it waits for, without its metadata.
     #[serde(with = "Since::<SETS_VERSION>")]
     pub waiter_ahead: Option<AgentName>,
-    /// Whether the holder has a [watchdog](crate::LeaseRequest::watchdog), so that a revocation can kill it. `None` if that is
+    /// Whether the holder has a [watchdog](crate::leases::LeaseRequest::watchdog), so that a revocation can kill it. `None` if that is
     /// unknown: for a [`LeaseGuard`](crate::write_leases::LeaseGuard), and if release 0.1.8 was involved.
     #[serde(with = "Since::<DIAGNOSIS_VERSION>")]
     pub watchdog: Option<bool>,
@@ -220,7 +220,7 @@ impl LockDelayInfo {
     }
 }
 
-/// A run of a job that runs once per period ([`LeaseRequest::once_per`](crate::LeaseRequest::once_per)).
+/// A run of a job that runs once per period ([`LeaseRequest::once_per`](crate::leases::LeaseRequest::once_per)).
 ///
 /// All times are those of the leader's wall clock.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -45,7 +45,7 @@ const LEADER_PAUSE: Duration = Duration::from_millis(10);
 /// Agents in this process, on free ports of the loopback interface. Clients and other processes connect over TCP, without
 /// TLS.
 ///
-/// The agents are named `agent-0`, `agent-1` and so on. All of them vote. They have the default [`Timing`](crate::Timing) of
+/// The agents are named `agent-0`, `agent-1` and so on. All of them vote. They have the default [`Timing`](crate::settings::Timing) of
 /// elections and leases, and accept long ttls. Their data is in a temporary directory. So the leases of clients survive
 /// a restart of all agents, and every guarantee holds as in production.
 ///
@@ -55,7 +55,7 @@ const LEADER_PAUSE: Duration = Duration::from_millis(10);
 /// agents than that allows, raise `ulimit -n`.
 ///
 /// Dropping the cluster kills the agents and deletes the directory. [`shutdown`](Self::shutdown) also waits for their end.
-/// Both disarm the [watchdogs](crate::LeaseRequest::watchdog) of its agents and of its [clients](Self::client), so a lease that a failed
+/// Both disarm the [watchdogs](crate::leases::LeaseRequest::watchdog) of its agents and of its [clients](Self::client), so a lease that a failed
 /// test has left behind doesn't kill the other tests. [`kill`](Self::kill) and [`restart`](Self::restart) disarm nothing.
 ///
 /// ```
@@ -377,7 +377,7 @@ impl TestCluster {
     }
 
     /// Starts an agent again with its data, and returns the new one. If it still runs, it is killed first. The leases of the
-    /// killed agent end as soon as the new one is ready, except that a [`LeaseGuard`](crate::LeaseGuard) lasts for its ttl.
+    /// killed agent end as soon as the new one is ready, except that a [`LeaseGuard`](crate::write_leases::LeaseGuard) lasts for its ttl.
     ///
     /// Waits until the agent is ready, if it reaches a majority and no disk is stalled. Otherwise it returns the agent while
     /// that is starting, so you can restart all agents one after the other.

@@ -78,7 +78,7 @@ impl LeaseId {
         Self { low, ..self }
     }
 
-    /// Whether it belongs to a [`LeaseGuard`](crate::LeaseGuard). Any process can use and renew such a lease, so the end of the process
+    /// Whether it belongs to a [`LeaseGuard`](crate::write_leases::LeaseGuard). Any process can use and renew such a lease, so the end of the process
     /// that acquired it proves nothing (rule L1).
     ///
     /// The mark is a part of the id, so members of every release store it.

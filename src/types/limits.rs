@@ -39,11 +39,11 @@ pub const WAITERS_PER_NAME_MAX: usize = 100_000;
 pub const PERMITS_MAX: u32 = 100_000;
 /// The maximum number of ended lease ids that the lease table remembers, in each of its two lists. An acquire that is older
 /// than these is refused.
-pub const ENDED_IDS_MAX: usize = 65_536;
+pub(crate) const ENDED_IDS_MAX: usize = 65_536;
 /// The maximum number of lease ids in an `Expire` entry.
-pub const EXPIRE_MAX: usize = 512;
+pub(crate) const EXPIRE_MAX: usize = 512;
 /// The maximum number of leases, waiters or ended lease ids in a record of a snapshot.
-pub const SNAPSHOT_RECORDS_MAX: usize = 1_024;
+pub(crate) const SNAPSHOT_RECORDS_MAX: usize = 1_024;
 /// The same for leases and waiters with a set of names.
 pub(crate) const SNAPSHOT_SETS_MAX: usize = 16;
 
@@ -60,70 +60,68 @@ pub const FOUNDERS_MAX: usize = 9;
 
 /// Disaster recovery skips this number of log indexes after the last one of the surviving copy. The lost
 /// majority can't have written more entries than that: a million per second would take 12 days.
-pub const RECOVERY_INDEX_GAP: u64 = 1 << 40;
+pub(crate) const RECOVERY_INDEX_GAP: u64 = 1 << 40;
 /// Disaster recovery skips at least this number of tokens after the last one of the surviving copy, if the
 /// operator chooses where tokens continue. The lost majority can't have granted more leases than that.
 /// Otherwise tokens continue at the time of the wall clock, which passes this number in 4 s.
-pub const RECOVERY_TOKEN_GAP: u64 = 1 << 32;
+pub(crate) const RECOVERY_TOKEN_GAP: u64 = 1 << 32;
 
 /// The longest time that an agent works on a client's request.
-pub const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(30);
+pub(crate) const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(30);
 /// The maximum number of lease ids in a renewal.
-pub const RENEW_MAX: usize = 4_096;
+pub(crate) const RENEW_MAX: usize = 4_096;
 /// The maximum number of acquires and releases that share one request to the leader.
-pub const BATCHED_REQUESTS_MAX: usize = 64;
+pub(crate) const BATCHED_REQUESTS_MAX: usize = 64;
 /// An acquire with more metadata than this, in bytes, has a request of its own.
-pub const BATCHED_METADATA_BYTES_MAX: usize = 512;
+pub(crate) const BATCHED_METADATA_BYTES_MAX: usize = 512;
 /// The maximum size of a request, in bytes: a full renewal fits. It is far below the limit of a frame,
 /// because a decoded request can take dozens of times its encoded size in memory.
-pub const REQUEST_BYTES_MAX: usize = 96 * 1024;
+pub(crate) const REQUEST_BYTES_MAX: usize = 96 * 1024;
 /// The maximum number of acquires that an agent or client sends at the same time. Later ones wait until one
 /// is answered. An acquire that waits in the queue of a name doesn't count.
 pub const ACQUIRES_IN_FLIGHT_MAX: usize = 512;
-/// The number of acquires that earlier releases sent without a task. It limits nothing, and stays for programs that name it.
-pub const ACQUIRES_WITHOUT_TASK_MAX: usize = 64;
 /// The work that the clients with one name can cause at the same time with reads, and with renewals.
 pub(crate) const CALLER_WORK_UNITS: u32 = 64;
 /// The maximum number of client requests that a leader proposes at the same time. Later ones wait until those
 /// are committed. So the log grows by a bounded number of commands while commits are slow.
-pub const PROPOSALS_IN_FLIGHT_MAX: usize = 4_096;
+pub(crate) const PROPOSALS_IN_FLIGHT_MAX: usize = 4_096;
 
 /// The maximum size of a decoded value, in bytes. Each record of a snapshot is decoded by itself.
-pub const DECODED_BYTES_MAX: usize = 64 * 1024 * 1024;
+pub(crate) const DECODED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The maximum size of a frame on the wire, in bytes.
 pub const FRAME_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// The maximum size of a frame during the handshake, in bytes.
-pub const HANDSHAKE_BYTES_MAX: usize = 16 * 1024;
+pub(crate) const HANDSHAKE_BYTES_MAX: usize = 16 * 1024;
 /// The least and the greatest size of a message with log entries or a part of a snapshot, in bytes. It depends on the
 /// speed of the link. An entry that is larger has a message of its own.
-pub const MESSAGE_BYTES_MIN: usize = 16 * 1024;
+pub(crate) const MESSAGE_BYTES_MIN: usize = 16 * 1024;
 /// See [`MESSAGE_BYTES_MIN`].
-pub const MESSAGE_BYTES_MAX: usize = 1024 * 1024;
+pub(crate) const MESSAGE_BYTES_MAX: usize = 1024 * 1024;
 /// The slowest link between agents over which such messages are not given up, in bytes per second.
 pub const LINK_BYTES_PER_SECOND_MIN: u32 = 64 * 1024;
 /// The maximum size of an encoded log entry, in bytes, besides its set of names.
-pub const ENTRY_BYTES_MAX: usize = 15 * 1024;
+pub(crate) const ENTRY_BYTES_MAX: usize = 15 * 1024;
 /// The maximum number of entries in an append request.
-pub const ENTRIES_PER_APPEND_MAX: u64 = 512;
+pub(crate) const ENTRIES_PER_APPEND_MAX: u64 = 512;
 /// The maximum size of the memberships, sets of names and further commands that are read from the log for an append request, in bytes.
 /// The entry that exceeds it is the last one.
-pub const MEMBERSHIP_BYTES_PER_APPEND: usize = 128 * 1024;
+pub(crate) const MEMBERSHIP_BYTES_PER_APPEND: usize = 128 * 1024;
 /// The maximum number of append requests in flight to a follower: one with entries, the others only with the
 /// commit index.
-pub const APPENDS_IN_FLIGHT_MAX: usize = 8;
+pub(crate) const APPENDS_IN_FLIGHT_MAX: usize = 8;
 
 /// The maximum number of requests in flight on a connection.
 pub const REQUESTS_IN_FLIGHT_MAX: usize = 1_024;
 /// A request counts once for each of these units that it has, in bytes. So [`REQUESTS_IN_FLIGHT_MAX`] limits
 /// the bytes in flight as well.
-pub const IN_FLIGHT_UNIT_BYTES: usize = 32 * 1024;
+pub(crate) const IN_FLIGHT_UNIT_BYTES: usize = 32 * 1024;
 /// The maximum number of addresses whose connection state is remembered. If there are more, addresses that
 /// are not in use are forgotten.
-pub const PEER_ADDRESSES_MAX: usize = 1_024;
+pub(crate) const PEER_ADDRESSES_MAX: usize = 1_024;
 /// The maximum size of one read from a socket, and of one write to it, in bytes.
-pub const SOCKET_BATCH_BYTES: usize = 64 * 1024;
+pub(crate) const SOCKET_BATCH_BYTES: usize = 64 * 1024;
 /// The maximum length of the text of a refusal, in bytes of UTF-8.
-pub const REFUSAL_TEXT_BYTES_MAX: usize = 1_024;
+pub(crate) const REFUSAL_TEXT_BYTES_MAX: usize = 1_024;
 
 /// The maximum number of events that an agent remembers for watchers. A watcher that asks for older ones learns that it
 /// missed some.
@@ -132,16 +130,16 @@ pub const WATCH_BACKLOG_MAX: usize = 16_384;
 pub const WATCH_BACKLOG_BYTES: usize = 16 * 1024 * 1024;
 /// The maximum size of the changes of one log entry, in bytes. Larger ones are not remembered, and all
 /// changes before them are forgotten.
-pub const WATCH_ENTRY_BYTES: usize = 4 * 1024 * 1024;
+pub(crate) const WATCH_ENTRY_BYTES: usize = 4 * 1024 * 1024;
 /// The approximate maximum size of the changes in a response to a watcher, in bytes. The changes of one log
 /// entry stay together.
-pub const WATCH_ANSWER_BYTES: usize = 1024 * 1024;
+pub(crate) const WATCH_ANSWER_BYTES: usize = 1024 * 1024;
 /// The approximate maximum size of the events that an agent keeps for `leasehold history`, in bytes.
 pub const HISTORY_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// If there are more, at most this number of events of each name stays.
 pub const HISTORY_EVENTS_PER_NAME: usize = 32;
 /// The approximate maximum size of the past events in a response, in bytes.
-pub const HISTORY_ANSWER_BYTES: usize = 1024 * 1024;
+pub(crate) const HISTORY_ANSWER_BYTES: usize = 1024 * 1024;
 /// The maximum number of leases in a page of a listing, and of holders and waiters in the report on a name.
 pub const PAGE_MAX: usize = 1_000;
 /// The maximum number of leases that a watcher gets when it starts, or after it missed changes.
@@ -153,7 +151,7 @@ pub const HTTP_CONNECTIONS_MAX: usize = 256;
 pub const HTTP_WATCHES_MAX: usize = 128;
 /// The work that reads over HTTP can cause at the same time, and so can renewals. A list costs half of this number of units, and any
 /// other request one.
-pub const HTTP_WORK_UNITS: u32 = CALLER_WORK_UNITS;
+pub(crate) const HTTP_WORK_UNITS: u32 = CALLER_WORK_UNITS;
 /// The maximum size of the header of an HTTP request, in bytes. hyper needs at least 8 KiB.
 pub const HTTP_HEADER_BYTES_MAX: usize = 16 * 1024;
 /// The maximum number of lines in the header of an HTTP request.
@@ -166,13 +164,13 @@ pub const HTTP_ANSWER_BYTES: usize = 2 * 1024 * 1024;
 pub const HTTP_READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The maximum number of writes that wait for the storage thread.
-pub const STORAGE_QUEUE_MAX: usize = 4_096;
+pub(crate) const STORAGE_QUEUE_MAX: usize = 4_096;
 /// The log continues in another file when its last one has this size. Old entries are removed by whole files.
-pub const LOG_FILE_BYTES: usize = 8 * 1024 * 1024;
+pub(crate) const LOG_FILE_BYTES: usize = 8 * 1024 * 1024;
 /// sled writes its file in parts of this size. Its default.
-pub const SLED_SEGMENT_BYTES: usize = 512 * 1024;
+pub(crate) const SLED_SEGMENT_BYTES: usize = 512 * 1024;
 /// The maximum number of log files that are kept to be used again.
-pub const SPARE_LOG_FILES_MAX: usize = 8;
+pub(crate) const SPARE_LOG_FILES_MAX: usize = 8;
 
 /// The maximum number of certificates between the certificate of a peer and its authority.
 pub const TLS_CHAIN_MAX: usize = 4;
@@ -181,23 +179,23 @@ pub const TLS_FILE_BYTES_MAX: usize = 1024 * 1024;
 /// The interval at which an agent checks whether its certificate files have changed.
 pub const TLS_RELOAD_EVERY: Duration = Duration::from_secs(10);
 /// A failed handshake causes this check immediately, but at most once in this time.
-pub const TLS_RELOAD_PAUSE: Duration = Duration::from_secs(1);
+pub(crate) const TLS_RELOAD_PAUSE: Duration = Duration::from_secs(1);
 /// The interval at which an agent checks the certificates of open connections. It closes a connection if the
 /// peer's certificate has expired, or if its authority is not trusted any more.
 pub const TLS_RECHECK_EVERY: Duration = Duration::from_secs(5);
 /// An agent warns when its own certificate expires within this time.
 pub const TLS_EXPIRY_WARNING: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 /// The interval between these warnings.
-pub const TLS_EXPIRY_REMINDER: Duration = Duration::from_secs(24 * 60 * 60);
+pub(crate) const TLS_EXPIRY_REMINDER: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The longest time between two checks of the leader's deadlines. So a leader that was stalled notices this
 /// before it expires the leases whose renewals it could not read.
-pub const STALL_TICK: Duration = Duration::from_millis(250);
+pub(crate) const STALL_TICK: Duration = Duration::from_millis(250);
 /// If the leader's timer is late by more than this, the leader was stalled, and extends every deadline by the
 /// delay.
-pub const STALL_TOLERANCE: Duration = Duration::from_millis(50);
+pub(crate) const STALL_TOLERANCE: Duration = Duration::from_millis(50);
 /// The pause before the leader proposes a failed expiry again.
-pub const EXPIRE_RETRY_PAUSE: Duration = Duration::from_millis(50);
+pub(crate) const EXPIRE_RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 const _: () = {
     // An answer has at least one lease, so a list makes progress.

@@ -192,7 +192,7 @@ name_type! {
     /// The name of an agent or client: 1 to [`AGENT_NAME_BYTES_MAX`] bytes of UTF-8, no control characters.
     ///
     /// Reports show it as the holder of a lease. The protocol identifies members by their
-    /// [`NodeId`](crate::NodeId).
+    /// [`NodeId`](crate::members::NodeId).
     AgentName, "the agent's name", AGENT_NAME_BYTES_MAX, decode_agent_name
 }
 

@@ -21,7 +21,7 @@ use crate::types::{AgentName, Name, NameError, Role, map_of};
 /// let permissions = Permissions::default()
 ///     .only_listed(Role::Client)
 ///     .certificate(Role::Client, "billing".parse()?, billing);
-/// # Ok::<(), leasehold::NameError>(())
+/// # Ok::<(), leasehold::errors::NameError>(())
 /// ```
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Permissions {

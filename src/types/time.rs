@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::{Diagnose, Diagnostic, text};
 
-/// A reading of an agent's monotonic [`Clock`](crate::Clock), in nanoseconds.
+/// A reading of an agent's monotonic [`Clock`](crate::time::Clock), in nanoseconds.
 ///
 /// Each clock has its own zero, so the moments of two agents can't be compared, and no message contains one.
 /// 64 bits last for 584 years.

@@ -1,4 +1,4 @@
-//! *Wills*: the proof that a process has ended, for [`LeaseRequest::ends_with_process`](crate::LeaseRequest::ends_with_process).
+//! *Wills*: the proof that a process has ended, for [`LeaseRequest::ends_with_process`](crate::leases::LeaseRequest::ends_with_process).
 //!
 //! A process writes its lease ids into a file that stays locked for as long as the process lives: its will. When the lock is free, another
 //! process of the machine, the *executor*, lets these leases expire at once (`src/lease/will_executor.rs`).

@@ -32,7 +32,7 @@ use crate::{
         self,
         clock::{Clock as _, SystemClock},
         locked_file::{LockedFile, open_lock_file, share_with_writers_of},
-        paths::GivenPath,
+        paths::StatePath,
     },
     storage::{replace_file, try_lock},
     types::Token,
@@ -49,7 +49,7 @@ impl StoreLease {
     /// on a local disk: a network file system may grant a lock twice.
     ///
     /// A process that is killed frees the lease at once. A paused process keeps it until it goes on, or until its
-    /// [watchdog](crate::Access::watchdog) kills it.
+    /// [watchdog](crate::write_leases::Access::watchdog) kills it.
     ///
     /// # Errors
     /// [`StoreError::Configuration`] if the path has no file name, or can't be used as a [name](Self::name).
@@ -61,7 +61,7 @@ impl StoreLease {
             return Err(StoreError::Configuration { lease: format!("{path:?}"), detail }.into());
         };
         let paths = Paths {
-            lock: GivenPath::new(path.to_owned()),
+            lock: StatePath::new(path.to_owned()),
             token_name: format!("{file_name}.token"),
             temporary_name: format!("{file_name}.token.new"),
         };
@@ -75,7 +75,7 @@ struct FileStore {
 }
 
 struct Paths {
-    lock: GivenPath,
+    lock: StatePath,
     token_name: String,
     /// The name of the token file while it is written.
     temporary_name: String,
@@ -83,16 +83,17 @@ struct Paths {
 
 impl Paths {
     fn dir(&self) -> &Path {
-        self.lock.resolve().parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
+        self.lock.get().parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
     }
 
     /// Locks the file and takes the next token. `None` if the file is locked.
     fn try_acquire(&self) -> io::Result<Option<(LockedFile, Token)>> {
-        let file = open_lock_file(self.lock.resolve(), self.dir())?;
+        self.lock.check().map_err(|cause| io::Error::other(cause.to_string()))?;
+        let file = open_lock_file(self.lock.get(), self.dir())?;
         if !try_lock(&file)? {
             return Ok(None);
         }
-        let Some(file) = LockedFile::if_in_place(file, self.lock.resolve())? else {
+        let Some(file) = LockedFile::if_in_place(file, self.lock.get())? else {
             // Somebody has deleted the file since it was opened. The caller tries again later.
             return Ok(None);
         };
@@ -172,7 +173,7 @@ impl Store for FileStore {
         let deadline = SystemClock.now() + request.ttl;
         let Some(file) = self.held.find(request.id) else { return Ok(false) };
         let paths = self.paths.clone();
-        let is_in_place = runtime::spawn_blocking(move || file.is_in_place(paths.lock.resolve())).await??;
+        let is_in_place = runtime::spawn_blocking(move || file.is_in_place(paths.lock.get())).await??;
         Ok(is_in_place && self.held.renew(request.id, deadline))
     }
 

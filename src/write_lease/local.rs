@@ -6,7 +6,7 @@
 //! # Why a name has only one writer
 //!
 //! All leases of the process are in one registry with one lock. They expire by one clock, which is read under that
-//! lock. So a name is granted again only after its last lease was released or has expired. [`Access`](crate::Access)
+//! lock. So a name is granted again only after its last lease was released or has expired. [`Access`](crate::write_leases::Access)
 //! uses the same clock, and counts its deadline from before the request. So a guard ends before its lease in the
 //! registry (rule L1).
 //!
@@ -51,15 +51,15 @@ fn process_registry() -> Arc<Registry> {
     PROCESS.clone()
 }
 
-/// The provider of [`WriteLease::Local`](crate::WriteLease::Local).
+/// The provider of [`WriteLease::Local`](crate::write_leases::WriteLease::Local).
 static DEFAULT: LazyLock<LocalLease> =
     LazyLock::new(|| LocalLease::of(None, Name::literal(LocalLease::DEFAULT_NAME)));
 
 /// The write lease on one name among the writers of this process. It needs no network and doesn't outlive the process.
 ///
-/// A process that writes to one resource can use [`WriteLease::Local`](crate::WriteLease::Local), the lease on
+/// A process that writes to one resource can use [`WriteLease::Local`](crate::write_leases::WriteLease::Local), the lease on
 /// [`DEFAULT_NAME`](Self::DEFAULT_NAME). For several resources, use a `LocalLease` for each, in
-/// [`WriteLease::Custom`](crate::WriteLease::Custom).
+/// [`WriteLease::Custom`](crate::write_leases::WriteLease::Custom).
 ///
 /// - [`acquire`](WriteLeaseProvider::acquire) fails with [`AcquireError::Held`] if another writer of this process
 ///   holds the name; it doesn't wait. The error names `this process` as the holder.
@@ -70,7 +70,7 @@ static DEFAULT: LazyLock<LocalLease> =
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> leasehold::Result<()> {
-/// use leasehold::{Access, LocalLease, WriteLease};
+/// use leasehold::write_leases::{Access, LocalLease, WriteLease};
 ///
 /// let graph = LocalLease::new("graph.db")?;
 /// let one = Access::read_write(WriteLease::Custom(Box::new(graph.clone())));
@@ -89,7 +89,7 @@ pub struct LocalLease {
 }
 
 impl LocalLease {
-    /// The name behind [`WriteLease::Local`](crate::WriteLease::Local).
+    /// The name behind [`WriteLease::Local`](crate::write_leases::WriteLease::Local).
     pub const DEFAULT_NAME: &str = "leasehold.local";
 
     /// The write lease on this name in this process.
@@ -147,7 +147,7 @@ impl Default for LocalLease {
     }
 }
 
-/// The provider of [`WriteLease::Local`](crate::WriteLease::Local).
+/// The provider of [`WriteLease::Local`](crate::write_leases::WriteLease::Local).
 pub(super) fn default() -> &'static LocalLease {
     &DEFAULT
 }

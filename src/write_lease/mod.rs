@@ -67,7 +67,7 @@ pub struct LeaseGuard {
     /// Identifies the lease to its provider. Anyone who knows it can release the lease: keep it out of logs.
     pub lease_id: String,
     /// When the lease expires without a renewal, by the wall clock of the machine that granted it. Clocks differ, so
-    /// renew well before. [`Access`](crate::Access) derives the ttl of a `Custom` provider's lease from it: it must
+    /// renew well before. [`Access`](crate::write_leases::Access) derives the ttl of a `Custom` provider's lease from it: it must
     /// not be later than the true expiry.
     pub expires_at: chrono::DateTime<chrono::Utc>,
 }
@@ -145,7 +145,7 @@ pub trait WriteLeaseProvider: Send + Sync {
     ///
     /// # Errors
     /// If the lease has expired, was released, or belongs to another provider. A heartbeat never acquires the lease
-    /// again. Return [`Error::ForeignGuard`] or [`Error::Lost`] in these cases: [`Access`](crate::Access) then ends
+    /// again. Return [`Error::ForeignGuard`] or [`Error::Lost`] in these cases: [`Access`](crate::write_leases::Access) then ends
     /// its guard. After any other error, such as an unreachable network, the lease may still be held, so call again
     /// until it expires.
     async fn heartbeat(&self, guard: &LeaseGuard) -> Result<()>;
@@ -214,7 +214,7 @@ impl WriteLease {
     /// traffic.
     ///
     /// A `Custom` provider's guard has a token only if a [`LocalLease`] of this process granted it. For other
-    /// providers, [`Access::tokens_from`](crate::Access::tokens_from) says how to find the token.
+    /// providers, [`Access::tokens_from`](crate::write_leases::Access::tokens_from) says how to find the token.
     #[must_use]
     pub fn token(&self, guard: &LeaseGuard) -> Option<Token> {
         match self {

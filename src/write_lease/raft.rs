@@ -121,17 +121,17 @@ impl FindLease for Client {
 ///   the expiry a heartbeat fails.
 /// - A guard that is dropped without [`release`](WriteLeaseProvider::release) expires.
 /// - A guard outlives its agent or client, and any other one can send its heartbeats. So a writer that restarts without its guard
-///   is refused for up to one ttl, and should try again. With [`Access`](crate::Access), it gets the lease at once.
+///   is refused for up to one ttl, and should try again. With [`Access`](crate::write_leases::Access), it gets the lease at once.
 ///
 /// **The exception:** a cluster with one voter counts each ttl again from its start, so a writer that exits when it is refused would
 /// never get the lease. There, `acquire` waits out a guard that the same agent has acquired before its restart, if the guard's ttl is at
 /// most 30 s. The wait ends one ttl after the agent's start, or with [`AcquireError::Held`] as soon as anybody renews the guard,
 /// or a learner answers.
 ///
-/// [`token`](Self::token) returns a guard's fencing token. [`Access`](crate::Access) sends the heartbeats for you.
+/// [`token`](Self::token) returns a guard's fencing token. [`Access`](crate::write_leases::Access) sends the heartbeats for you.
 ///
 /// ```no_run
-/// use leasehold::{Agent, RaftLease, WriteLease, WriteLeaseProvider};
+/// use leasehold::{Agent, write_leases::{RaftLease, WriteLease, WriteLeaseProvider}};
 ///
 /// async fn write(agent: &Agent) -> leasehold::Result<()> {
 ///     let lease = WriteLease::Raft(RaftLease::new(agent, "orders.db")?);
@@ -207,7 +207,7 @@ impl RaftLease {
         self
     }
 
-    /// Frees the lease of an [`Access`](crate::Access) as soon as its process has ended. [`LeaseRequest::ends_with_process`] has the hazards.
+    /// Frees the lease of an [`Access`](crate::write_leases::Access) as soon as its process has ended. [`LeaseRequest::ends_with_process`] has the hazards.
     ///
     /// Any process can use a [`LeaseGuard`], so [`acquire`](WriteLeaseProvider::acquire) fails with this option.
     #[must_use]
@@ -216,9 +216,9 @@ impl RaftLease {
         self
     }
 
-    /// Lets these waiters [recall](crate::WriteGuard::recalled) the guard of an [`Access`](crate::Access), as
+    /// Lets these waiters [recall](crate::write_leases::WriteGuard::recalled) the guard of an [`Access`](crate::write_leases::Access), as
     /// [`LeaseRequest::yield_to`] describes. Another writer must wait for its turn, as with
-    /// [`write_when_free`](crate::Access::write_when_free).
+    /// [`write_when_free`](crate::write_leases::Access::write_when_free).
     ///
     /// A [`LeaseGuard`] can't be recalled, so [`acquire`](WriteLeaseProvider::acquire) fails with this option.
     #[must_use]

@@ -104,7 +104,7 @@ pub(super) trait Store: Send + Sync + 'static {
 /// The constructors don't connect. [The guide](crate::guide::write_leases#write-leases-from-other-systems) says what each system can't promise.
 ///
 /// ```no_run
-/// use leasehold::{Access, StoreLease, WriteLease};
+/// use leasehold::write_leases::{Access, StoreLease, WriteLease};
 ///
 /// # async fn example() -> leasehold::Result<()> {
 /// let access = Access::read_write(WriteLease::Store(StoreLease::file("/var/lib/orders/write.lock")?));

@@ -81,7 +81,7 @@ impl StoreLease {
     /// its ttl. So choose a ttl of 30 s, with `maxSessionTimeout=60000`.
     ///
     /// # Errors
-    /// [`AcquireError::Name`](crate::AcquireError::Name) if the name is invalid.
+    /// [`AcquireError::Name`](crate::errors::AcquireError::Name) if the name is invalid.
     pub fn zookeeper(servers: &str, name: &str) -> Result<Self> {
         let servers: Vec<&str> = servers.split(',').map(str::trim).filter(|part| !part.is_empty()).collect();
         let store = ZooKeeperStore {

@@ -19,8 +19,9 @@ use std::{
 };
 
 use leasehold::{
-    Access, Agent, Fence, StoreLease, Token, WriteLease,
+    Agent, Fence, Token,
     chaos::{Fault, FaultPlan, ScheduledFault, Sim, Target, workload},
+    write_leases::{Access, StoreLease, WriteLease},
 };
 use tokio::{task::JoinSet, time::sleep};
 

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use futures_util::future::{join, join_all, try_join_all};
 use leasehold::{
-    AcquireError, RenewError,
     chaos::{
         DiskFault, DiskLatency, InjectedBug, LinkConditions, MessageKind, NemesisOp, Sim, SimBuilder,
         TraceEvent,
     },
+    errors::{AcquireError, RenewError},
 };
 
 use crate::{MS, S, cluster::find_leader};
@@ -165,7 +165,7 @@ pub(crate) fn renew_in_a_minority(seed: u64, bug: Option<InjectedBug>) {
         let leader = find_leader(&sim).await;
         let is_suitable = |agent: &usize| {
             let role = sim.agent(*agent).unwrap().status().role;
-            *agent != leader && (role == leasehold::MemberRole::Learner) == (voters == 3)
+            *agent != leader && (role == leasehold::members::MemberRole::Learner) == (voters == 3)
         };
         for agent in 0..5 {
             let _ = sim.ready(agent).await;
@@ -239,7 +239,8 @@ fn refusals_in_a_batch_reach_only_their_own_acquires() {
             }
         }
     };
-    let timing = leasehold::Timing { ttl_max_default: 20 * S, ..Default::default() };
+    let mut timing = leasehold::settings::Timing::default();
+    timing.ttl_max_default = 20 * S;
     cluster(3).in_memory().timing(timing).run(script).unwrap();
 }
 
@@ -276,7 +277,7 @@ fn requests_in_a_batch_without_an_answer_are_sent_again() {
         let ((), leases) = join(cut_off(), acquires).await;
         let releases = try_join_all(leases.unwrap().into_iter().map(|lease| lease.release()));
         let ((), released) = join(cut_off(), releases).await;
-        assert_eq!(released.unwrap(), [const { leasehold::Released::Released }; 4]);
+        assert_eq!(released.unwrap(), [const { leasehold::leases::Released::Released }; 4]);
         for name in names {
             assert_eq!(agent.holder(name).await.unwrap(), None);
         }

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use futures_util::future::join;
 use leasehold::{
-    AcquireError, Lease,
+    Lease,
     chaos::{LinkConditions, NemesisOp, Sim},
+    errors::AcquireError,
 };
 
 use crate::{MS, S, cluster::find_leader};

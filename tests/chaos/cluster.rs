@@ -8,8 +8,12 @@ use std::{
 
 use futures_util::future::{join, try_join_all};
 use leasehold::{
-    AcquireError, Change, ChangeKind, LossReason, MemberRole, Timing, TransferError, TransferTo,
     chaos::{DiskFault, LinkConditions, NemesisOp, Report, Sim, SimBuilder, TraceEvent},
+    errors::{AcquireError, LossReason, TransferError},
+    events::{Change, ChangeKind},
+    leases::TransferTo,
+    members::MemberRole,
+    settings::Timing,
 };
 
 use crate::{

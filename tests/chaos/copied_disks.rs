@@ -4,8 +4,9 @@
 use std::time::Duration;
 
 use leasehold::{
-    Agent, MemberRole, NodeId, Token,
+    Agent, Token,
     chaos::{CopyMethod, InjectedBug, NemesisOp, Sim, SimBuilder, check},
+    members::{MemberRole, NodeId},
 };
 
 use crate::{MS, S, seeds::seeds};

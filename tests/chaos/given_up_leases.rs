@@ -5,8 +5,11 @@ use std::{collections::BTreeMap, future::pending, time::Duration};
 
 use futures_util::future::join_all;
 use leasehold::{
-    Access, AcquireError, ClusterHandle, RaftLease, Released, TransferTo, WriteLease,
+    ClusterHandle,
     chaos::{NemesisOp, Sim},
+    errors::AcquireError,
+    leases::{Released, TransferTo},
+    write_leases::{Access, RaftLease, WriteLease},
 };
 
 use crate::{MS, S, recorded_log::RecordedLog, seeds::variants};

@@ -12,8 +12,9 @@ use std::{
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use leasehold::{
-    Access, Agent, RaftLease, WriteLease,
+    Agent,
     chaos::{NemesisOp, Sim},
+    write_leases::{Access, RaftLease, WriteLease},
 };
 use tokio::time::sleep;
 

@@ -12,11 +12,13 @@ use std::{
 };
 
 use leasehold::{
-    ChangeKind, MemberRole, Mode,
     chaos::{
         DiskFault, Failure, Fault, FaultPlan, InjectedBug, LinkConditions, NemesisOp, Report, ScheduledFault,
         Sim, Target, workload,
     },
+    events::ChangeKind,
+    leases::Mode,
+    members::MemberRole,
 };
 
 use crate::{

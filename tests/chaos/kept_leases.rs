@@ -11,10 +11,12 @@ use std::{
 
 use futures_util::future::{FutureExt as _, LocalBoxFuture, join, join_all, select};
 use leasehold::{
-    Access, Agent, AgentName, Client, ClusterHandle, Leadership, LocalLease, RaftLease, WriteLease,
-    WriteLeaseProvider as _,
+    Agent, Client, ClusterHandle,
     chaos::{InjectedBug, LinkConditions, NemesisOp, Sim},
+    elections::Leadership,
     leases::Waiters,
+    members::AgentName,
+    write_leases::{Access, LocalLease, RaftLease, WriteLease, WriteLeaseProvider as _},
 };
 
 use crate::{MS, S, cluster::find_leader, injected_bugs, recorded_log::RecordedLog};

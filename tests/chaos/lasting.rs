@@ -6,8 +6,8 @@
 //! `chaos::LastingFaults` has the bounds.
 
 use leasehold::{
-    LossReason,
     chaos::{Failure, FaultPlan, History, Report, check, workload},
+    errors::LossReason,
 };
 
 use crate::{

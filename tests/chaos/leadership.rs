@@ -4,8 +4,8 @@ use std::{panic::catch_unwind, time::Duration};
 
 use futures_util::{FutureExt as _, future::try_join_all};
 use leasehold::{
-    MemberRole,
     chaos::{DiskFault, InjectedBug, NemesisOp, Sim},
+    members::MemberRole,
 };
 
 use crate::{

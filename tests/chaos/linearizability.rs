@@ -19,12 +19,15 @@ use std::{
 };
 
 use leasehold::{
-    AgentName, ChangeKind, EndReason, LeaseId, Mode, Token,
+    Token,
     chaos::{
         InjectedBug,
         history::{Call, CallRequest, CallResponse, History, LoggedChange},
         workload,
     },
+    events::{ChangeKind, EndReason},
+    leases::{LeaseId, Mode},
+    members::AgentName,
 };
 use porcupine_rs::{CheckResult, Model, Operation, check_operations_info_timeout};
 
@@ -388,7 +391,7 @@ pub(crate) fn check(history: &History) -> Result<(), String> {
 mod tests {
     use std::panic::catch_unwind;
 
-    use leasehold::{Name, TransferTo};
+    use leasehold::leases::{Name, TransferTo};
 
     use super::*;
 

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use futures_util::future::join;
 use leasehold::{
-    Lease, LossReason,
+    Lease,
     chaos::{NemesisOp, Sim},
+    errors::LossReason,
 };
 
 use crate::{S, cluster::find_leader};

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use leasehold::{
-    MemberRole,
     chaos::{NemesisOp, Sim, TraceEvent},
+    members::MemberRole,
 };
 
 use crate::{MS, S};

@@ -1,8 +1,10 @@
 //! Members join, leave and come back. These are situations in which a swarm found bugs.
 
 use leasehold::{
-    Agent, MemberError, MemberRole,
+    Agent,
     chaos::{DiskFault, NemesisOp, Sim},
+    errors::MemberError,
+    members::MemberRole,
 };
 
 use crate::{MS, S, seeds::seeds};

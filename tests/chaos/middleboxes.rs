@@ -4,8 +4,9 @@ use std::{pin::pin, time::Duration};
 
 use futures_util::future::{Either, join3, select};
 use leasehold::{
-    ChangeKind, Client,
+    Client,
     chaos::{NemesisOp, Sim},
+    events::ChangeKind,
 };
 
 use crate::{S, cluster::find_leader};

@@ -8,8 +8,8 @@ use std::{
 };
 
 use leasehold::{
-    AcquireError,
     chaos::{FaultPlan, NemesisOp, Sim, check, workload},
+    errors::AcquireError,
     testing::skip_tokens,
 };
 

@@ -6,8 +6,9 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use leasehold::{
-    MemberRole, NodeId, Timing,
     chaos::{DiskFault, LinkConditions, NemesisOp, Report, Sim, check},
+    members::{MemberRole, NodeId},
+    settings::Timing,
 };
 
 use crate::{MS, S, cluster::find_leader};

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use leasehold::{
-    AcquireError, Agent,
+    Agent,
     chaos::{NemesisOp, Sim},
+    errors::AcquireError,
 };
 
 use crate::{MS, S, cluster::find_leader, seeds::seeds};

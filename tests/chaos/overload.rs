@@ -5,8 +5,9 @@
 
 use futures_util::future::join_all;
 use leasehold::{
-    ChangeKind, Client,
+    Client,
     chaos::{DiskFault, Failure, FaultPlan, InjectedBug, NemesisOp, Report, Sim, workload},
+    events::ChangeKind,
 };
 
 use crate::{

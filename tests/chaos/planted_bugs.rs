@@ -13,9 +13,10 @@ use std::{
 };
 
 use leasehold::{
-    Access, Agent, Fence, RaftLease, Token, WriteLease,
+    Agent, Fence, Token,
     chaos::{Fault, FaultPlan, Remote, ScheduledFault, Sim, SimBuilder},
     settings::Timing,
+    write_leases::{Access, RaftLease, WriteLease},
 };
 use tokio::{task::JoinSet, time::sleep};
 
@@ -144,7 +145,8 @@ impl Writer {
 }
 
 fn cluster(seed: u64) -> SimBuilder {
-    let timing = Timing { ttl: 2 * S, ..Timing::default() };
+    let mut timing = Timing::default();
+    timing.ttl = 2 * S;
     Sim::builder().seed(seed).timing(timing).faults(FaultPlan::aimed_at_holders()).fault_time(16 * S)
 }
 

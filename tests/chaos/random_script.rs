@@ -11,8 +11,9 @@ use std::{
 };
 
 use leasehold::{
-    Agent, Lease, Timing, Token,
+    Agent, Lease, Token,
     chaos::{DiskFault, LinkConditions, NemesisOp, Report, Sim, SimBuilder, Trace, TraceEvent},
+    settings::Timing,
 };
 
 use crate::{
@@ -224,7 +225,7 @@ async fn script(sim: Sim, fault_time: Duration) -> u64 {
         match give_up_after(&sim, 200 * S, last_lease).await {
             Some(Ok(Ok(()))) => {}
             // The agent was shutting down when the faults were undone.
-            Some(Err(_) | Ok(Err(leasehold::AcquireError::Stopped { .. }))) | None => {
+            Some(Err(_) | Ok(Err(leasehold::errors::AcquireError::Stopped { .. }))) | None => {
                 start(&sim, agent, &observer);
                 let handle = give_up_after(&sim, 100 * S, sim.ready(agent)).await;
                 let handle = handle.unwrap_or_else(|| panic!("agent {agent} does not start"));

@@ -4,8 +4,9 @@ use std::{rc::Rc, time::Duration};
 
 use futures_util::future::{Either, select};
 use leasehold::{
-    Agent, LossReason,
+    Agent,
     chaos::{InjectedBug, NemesisOp, Sim, SimBuilder},
+    errors::LossReason,
 };
 
 use crate::{MS, S, random_script::LeaseObserver, seeds::seeds};

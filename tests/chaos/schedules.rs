@@ -4,8 +4,8 @@ use std::{cell::RefCell, ops::Range, rc::Rc, time::Duration};
 
 use futures_util::future::{join, join_all};
 use leasehold::{
-    AcquireError,
     chaos::{InjectedBug, NemesisOp, Sim},
+    errors::AcquireError,
 };
 
 use crate::{

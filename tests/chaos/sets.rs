@@ -22,8 +22,8 @@ use std::{
 };
 
 use leasehold::{
-    Mode,
     chaos::{Failure, FaultPlan, InjectedBug, Report, Sim, check, workload},
+    leases::Mode,
 };
 
 use crate::{

@@ -4,8 +4,9 @@ use std::{panic::catch_unwind, pin::pin, time::Duration};
 
 use futures_util::future::{Either, join, select};
 use leasehold::{
-    Agent, ChangeKind,
+    Agent,
     chaos::{DiskFault, InjectedBug, LinkConditions, NemesisOp, Sim, SimBuilder},
+    events::ChangeKind,
     members::Slowdown,
 };
 

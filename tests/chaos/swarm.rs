@@ -12,11 +12,12 @@
 use std::sync::{Arc, Mutex};
 
 use leasehold::{
-    MemberRole, Mode,
     chaos::{
         Failure, FaultPlan, NemesisOp, Report, Sim, SimBuilder, Summary, check, history::CallResponse,
         workload,
     },
+    leases::Mode,
+    members::MemberRole,
 };
 
 use crate::{

@@ -3,8 +3,10 @@
 use std::{cell::RefCell, rc::Rc, sync::Arc, time::Duration};
 
 use leasehold::{
-    ChangeKind, ClusterHandle, EndReason, LeaseRequest, Mode, Token,
+    ClusterHandle, Token,
     chaos::{Failure, FaultPlan, InjectedBug, NemesisOp, Report, Sim, workload},
+    events::{ChangeKind, EndReason},
+    leases::{LeaseRequest, Mode},
 };
 
 use crate::{

@@ -16,8 +16,9 @@ use std::{
 
 use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use leasehold::{
-    Access, Agent, LeaseGuard, LocalLease, StoreLease, WriteLease, WriteLeaseProvider,
+    Agent,
     chaos::{Fault, FaultPlan, NemesisOp, ScheduledFault, Sim, SimError, Target, note, run_seeds},
+    write_leases::{Access, LeaseGuard, LocalLease, StoreLease, WriteLease, WriteLeaseProvider},
 };
 use tokio::{
     runtime::Builder,
@@ -413,7 +414,7 @@ fn a_random_choice_replays_with_unstable_tokio_or_the_report_names_both_remedies
 fn timers_fire_on_a_machine_that_has_just_booted() {
     let script = |sim: Sim| async move {
         // Each power loss draws another uptime.
-        while sim.clock(0).since(leasehold::Moment::ZERO) > 900 * S {
+        while sim.clock(0).since(leasehold::time::Moment::ZERO) > 900 * S {
             sim.nemesis(NemesisOp::PowerLoss(0));
         }
         sim.nemesis(NemesisOp::Restart(0));

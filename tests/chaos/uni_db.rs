@@ -7,8 +7,8 @@ use std::{cell::RefCell, rc::Rc, sync::Arc};
 
 use futures_util::FutureExt as _;
 use leasehold::{
-    Access, RaftLease, WriteLease,
     chaos::{NemesisOp, Sim},
+    write_leases::{Access, RaftLease, WriteLease},
 };
 
 use self::{example::Provider, interface::WriteLeaseProvider as _};
@@ -24,7 +24,7 @@ mod interface {
         Internal(Box<dyn std::error::Error + Send + Sync>),
     }
 
-    pub(super) use leasehold::LeaseGuard;
+    pub(super) use leasehold::write_leases::LeaseGuard;
 
     #[async_trait::async_trait]
     pub(super) trait WriteLeaseProvider: Send + Sync {

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use leasehold::{
-    Lease, Mode,
+    Lease,
     chaos::{Fault, FaultPlan, InjectedBug, NemesisOp, ScheduledFault, Sim, SimBuilder},
+    leases::Mode,
 };
 
 use crate::{MS, S};

@@ -7,8 +7,9 @@ mod turns;
 use std::{any::Any, cell::RefCell, rc::Rc, time::Duration};
 
 use leasehold::{
-    Access, Agent, RaftLease, WriteLease,
+    Agent,
     chaos::{Failure, Fault, FaultPlan, InjectedBug, Report, ScheduledFault, Sim, Target},
+    write_leases::{Access, RaftLease, WriteLease},
 };
 
 use crate::{

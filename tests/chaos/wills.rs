@@ -3,10 +3,12 @@
 use std::{future::pending, sync::Arc, time::Duration};
 
 use leasehold::{
-    Agent, ClusterHandle, LeaseRequest, Mode, Timing,
+    Agent, ClusterHandle,
     chaos::{
         DiskFault, Failure, Fault, FaultPlan, InjectedBug, NemesisOp, Report, ScheduledFault, Sim, Target,
     },
+    leases::{LeaseRequest, Mode},
+    settings::Timing,
 };
 
 use crate::{
@@ -65,7 +67,8 @@ fn name_is_free_soon_after_a_crash_beside_an_agent_also_if_the_leader_crashes() 
 
 #[test]
 fn other_machine_frees_nothing_and_the_successor_does() {
-    let timing = Timing { ttl_max_default: LONG, ..Timing::default() };
+    let mut timing = Timing::default();
+    timing.ttl_max_default = LONG;
     let run = Sim::builder().agents(AGENTS).in_memory().timing(timing).run(async |sim| {
         hold(&sim, 0).await;
         sim.nemesis(NemesisOp::Crash(0));

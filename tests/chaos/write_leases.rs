@@ -4,9 +4,12 @@ use std::{rc::Rc, time::Duration};
 
 use futures_util::future::join;
 use leasehold::{
-    Access, AcquireError, Error, LeaseGuard, LocalLease, RaftLease, StoreLease, WriteLease,
-    WriteLeaseProvider as _,
+    Error,
     chaos::{NemesisOp, Sim},
+    errors::AcquireError,
+    write_leases::{
+        Access, LeaseGuard, LocalLease, RaftLease, StoreLease, WriteLease, WriteLeaseProvider as _,
+    },
 };
 
 use crate::{MS, S};

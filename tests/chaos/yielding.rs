@@ -8,10 +8,12 @@ use std::{
 
 use futures_util::future::join_all;
 use leasehold::{
-    AcquireError, ClusterHandle, Error, Leadership, Lease, LeaseRequest, Mode, RaftLease, TransferError,
-    TransferTo, WriteLeaseProvider as _,
+    ClusterHandle, Error, Lease,
     chaos::{ClientTask, Sim},
-    leases::Waiters,
+    elections::Leadership,
+    errors::{AcquireError, TransferError},
+    leases::{LeaseRequest, Mode, TransferTo, Waiters},
+    write_leases::{RaftLease, WriteLeaseProvider as _},
 };
 
 use crate::{MS, S, recorded_log::RecordedLog};
@@ -126,7 +128,7 @@ fn first_waiter_gets_the_name_if_the_preferred_one_has_gone() {
         assert!(!lease.is_recalled());
 
         // The lease that a failed transfer returns yields, too.
-        let nobody = TransferTo::Agent(leasehold::AgentName::new("nobody").unwrap());
+        let nobody = TransferTo::Agent(leasehold::members::AgentName::new("nobody").unwrap());
         let Err(TransferError::NoSuchWaiter { lease, .. }) = lease.transfer(nobody).await else { panic!() };
         let impatient = sim.ready(2).await.lease(NAME).metadata("main").wait_at_most(2 * S);
         impatient.acquire().await.unwrap_err();

@@ -1,6 +1,6 @@
 //! A certificate expires with the first intermediate certificate that it needs.
 
-use leasehold::{Tls, TlsFault};
+use leasehold::{errors::TlsFault, security::Tls};
 
 use crate::{cluster::fixture::Cluster, tls::certificates::Authority};
 

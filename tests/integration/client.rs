@@ -3,8 +3,13 @@
 use std::{sync::Arc, time::Duration};
 
 use leasehold::{
-    AcquireError, Agent, AgentName, ChangeKind, Client, ConnectError, InProcessNetwork, LossReason,
-    ManualClock, Moment, Released, RenewError, RevokeError, TransferError, TransferTo,
+    Agent, Client,
+    errors::{AcquireError, ConnectError, LossReason, RenewError, RevokeError, TransferError},
+    events::ChangeKind,
+    leases::{Released, TransferTo},
+    members::AgentName,
+    settings::InProcessNetwork,
+    time::{ManualClock, Moment},
 };
 
 use crate::cluster::fixture::{Cluster, first_cluster_timing, simulate_time};
@@ -27,7 +32,7 @@ async fn start_over_tcp() -> Cluster {
 #[tokio::test]
 async fn refusal_of_a_full_agent_is_reported_although_the_last_address_is_dead() {
     let addresses = crate::cluster::fixture::free_addresses(2);
-    let mut quotas = leasehold::Quotas::default();
+    let mut quotas = leasehold::settings::Quotas::default();
     quotas.connections = 1;
     let agent = Agent::builder("full").listen(&addresses[0]).founders(addresses[..1].to_vec()).quotas(quotas);
     let dir = tempfile::tempdir().unwrap();

@@ -13,7 +13,9 @@ use std::{
 };
 
 use leasehold::{
-    Access, Agent, Client, ClusterHandle, LeaseRequest, RaftLease, WriteLease, WriteLeaseProvider as _,
+    Agent, Client, ClusterHandle,
+    leases::LeaseRequest,
+    write_leases::{Access, RaftLease, WriteLease, WriteLeaseProvider as _},
 };
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;

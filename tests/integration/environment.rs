@@ -4,8 +4,12 @@
 use std::{fs, process::Command, time::Duration};
 
 use leasehold::{
-    AgentBuilder, ClientBuilder, ConfigError, ConfigFault, Role, Secret, StoreLease, Timing, Tls,
-    WriteLeaseProvider as _, environment::unknown_variables,
+    AgentBuilder, ClientBuilder,
+    environment::unknown_variables,
+    errors::{ConfigError, ConfigFault},
+    security::{Role, Secret, Tls},
+    settings::Timing,
+    write_leases::{StoreLease, WriteLeaseProvider as _},
 };
 
 use crate::cluster::fixture::free_addresses;
@@ -224,7 +228,8 @@ async fn relative_paths_keep_their_meaning_in_another_working_directory() {
     let missing = tls.reload().unwrap_err().to_string();
     assert!(missing.contains(first.path().file_name().unwrap().to_str().unwrap()), "{missing}");
     let _guard = file_lease.acquire().await.unwrap();
-    let timing = Timing { ttl_max_default: Duration::ZERO, ..Timing::default() };
+    let mut timing = Timing::default();
+    timing.ttl_max_default = Duration::ZERO;
     builder.timing(timing).start().await.unwrap().shutdown().await;
     #[cfg(target_os = "linux")]
     local.connect("a").await.unwrap().close().await;
@@ -234,7 +239,7 @@ async fn relative_paths_keep_their_meaning_in_another_working_directory() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn files_that_exist_only_in_the_later_working_directory_are_used() {
+async fn state_that_exists_only_in_the_later_working_directory_is_never_started_anew() {
     let Some(_) = run_with(&[&[]]) else { return };
     let first = tempfile::tempdir().unwrap();
     let second = tempfile::tempdir().unwrap();
@@ -243,15 +248,23 @@ async fn files_that_exist_only_in_the_later_working_directory_are_used() {
     std::env::set_current_dir(&first).unwrap();
     let file_lease = StoreLease::file("lease").unwrap();
     let builder = AgentBuilder::default().listen(&address).founders([&address]).data_dir("data");
+    #[cfg(target_os = "linux")]
+    let local = leasehold::local::Local::new().directory("data");
 
     std::env::set_current_dir(&second).unwrap();
-    let holder = StoreLease::file("lease").unwrap().ttl(Duration::from_secs(3_600));
-    let _guard = holder.acquire().await.unwrap();
-    assert!(file_lease.acquire().await.is_err());
-
+    fs::write("lease", "").unwrap();
     fs::create_dir("data").unwrap();
-    let timing = Timing { ttl_max_default: Duration::ZERO, ..Timing::default() };
-    builder.timing(timing).start().await.unwrap().shutdown().await;
-    assert!(second.path().join("data/identity").exists());
+    let mut errors = vec![
+        file_lease.acquire().await.unwrap_err().to_string(),
+        builder.start().await.unwrap_err().to_string(),
+    ];
+    #[cfg(target_os = "linux")]
+    errors.push(local.connect("a").await.unwrap_err().to_string());
+
+    for error in errors {
+        for folder in [&first, &second] {
+            assert!(error.contains(folder.path().file_name().unwrap().to_str().unwrap()), "{error}");
+        }
+    }
     assert_eq!(fs::read_dir(&first).unwrap().count(), 0);
 }

@@ -3,8 +3,11 @@
 use std::time::Duration;
 
 use leasehold::{
-    Agent, LossReason, MemberRole, Timing,
+    Agent,
     chaos::{FaultProxy, ProxyRule},
+    errors::LossReason,
+    members::MemberRole,
+    settings::Timing,
 };
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep, timeout};
@@ -16,7 +19,9 @@ const TIMEOUT: Duration = Duration::from_secs(40);
 const TTL: Duration = Duration::from_secs(2);
 
 fn short_leases() -> Timing {
-    Timing { ttl: TTL, ..first_cluster_timing() }
+    let mut timing = first_cluster_timing();
+    timing.ttl = TTL;
+    timing
 }
 
 /// Starts the agents `a`, `b` and `c`, each behind the proxy. The directory has their data.
@@ -86,8 +91,10 @@ async fn leases_are_granted_in_order_despite_delays_and_resets() {
 async fn idle_leader_stays_the_leader_when_all_connections_are_reset() {
     let (proxy, ms) = (FaultProxy::new(5), Duration::from_millis);
     let (election_timeout_min, election_timeout_max) = (ms(2_000), ms(2_100));
-    let timing =
-        Timing { heartbeat: ms(1_000), election_timeout_min, election_timeout_max, ..first_cluster_timing() };
+    let mut timing = first_cluster_timing();
+    timing.heartbeat = ms(1_000);
+    timing.election_timeout_min = election_timeout_min;
+    timing.election_timeout_max = election_timeout_max;
     let (agents, _dir) = start_cluster(&proxy, timing).await;
     let term = agents[0].status().term;
     // At different times between two heartbeats.
@@ -107,7 +114,10 @@ async fn agent_catches_up_over_a_slow_link_and_keeps_its_lease() {
     // A busy machine must not cause elections.
     let (ms, ttl) = (Duration::from_millis, 2 * TTL);
     let (election_timeout_min, election_timeout_max) = (ms(1_000), ms(1_200));
-    let timing = Timing { election_timeout_min, election_timeout_max, ttl, ..first_cluster_timing() };
+    let mut timing = first_cluster_timing();
+    timing.election_timeout_min = election_timeout_min;
+    timing.election_timeout_max = election_timeout_max;
+    timing.ttl = ttl;
     let (agents, _dir) = start_cluster(&proxy, timing).await;
     let is_leader = |agent: &&Agent| agent.status().role == MemberRole::Leader;
     let leader = agents.iter().find(is_leader).unwrap();

@@ -7,7 +7,7 @@ use std::{
     thread,
 };
 
-use leasehold::{Fence, FenceError, Token};
+use leasehold::{Fence, Token, errors::FenceError};
 
 /// The number of holders. Each has a larger token than the one before.
 const HOLDERS: u64 = 8;

@@ -8,8 +8,10 @@ use std::{
 };
 
 use leasehold::{
-    AcquireError, Client, ConnectError, Secret,
+    Client,
+    errors::{AcquireError, ConnectError},
     local::{Local, LocalError},
+    security::Secret,
 };
 
 const LONG: Duration = Duration::from_secs(3_600);

@@ -4,7 +4,6 @@
 //! | module | tests |
 //! | --- | --- |
 //! | `access` | `Access` and its write guard, with every provider |
-//! | `aliases` | the old names of items do what they did |
 //! | `client` | leases of a process without an agent |
 //! | `cluster` | elections, leases, membership, restarts and failures of a cluster of agents |
 //! | `ends_with_process` | a killed holder frees its name at once, and a living one never does |
@@ -43,7 +42,6 @@
 mod access;
 #[path = "../common/addresses.rs"]
 mod addresses;
-mod aliases;
 mod certificate_chains;
 mod client;
 mod cluster;

@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use leasehold::{Agent, InProcessNetwork, Timing};
+use leasehold::{
+    Agent,
+    settings::{InProcessNetwork, Timing},
+};
 use metrics_util::debugging::{DebugValue, DebuggingRecorder, Snapshotter};
 
 use crate::cluster::fixture::simulate_time;

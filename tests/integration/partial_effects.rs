@@ -4,10 +4,12 @@ use std::time::Duration;
 
 use futures_util::future::join;
 use leasehold::{
-    Agent, Client, HolderInfo, LeasePermissions, MemberError, Mode, Permissions, RevokeError, Role, Secret,
-    Timing,
+    Agent, Client,
     chaos::{NemesisOp, Sim},
-    errors::InitError,
+    errors::{InitError, MemberError, RevokeError},
+    leases::{HolderInfo, Mode},
+    security::{LeasePermissions, Permissions, Role, Secret},
+    settings::Timing,
 };
 
 use crate::cluster::fixture::free_addresses;
@@ -26,7 +28,9 @@ async fn revoke_ends_each_lease_that_it_may_and_lists_the_others() {
         Permissions::default().certificate(Role::Client, "operator".parse().unwrap(), only_db),
         |all, name| all.certificate(Role::Client, name.parse().unwrap(), LeasePermissions::all()),
     );
-    let timing = Timing { ttl: HOUR / 30, ttl_max_default: Duration::ZERO, ..Timing::default() };
+    let mut timing = Timing::default();
+    timing.ttl = HOUR / 30;
+    timing.ttl_max_default = Duration::ZERO;
     let dir = tempfile::tempdir().unwrap();
     let agent = Agent::builder("a").listen(&addresses[0]).founders(&addresses).data_dir(dir.path());
     let agent = agent.timing(timing).secret(secret.clone()).permissions(permissions).start().await.unwrap();

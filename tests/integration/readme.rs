@@ -6,7 +6,7 @@ use std::{
     sync::LazyLock,
 };
 
-use leasehold::Secret;
+use leasehold::security::Secret;
 use tokio::process::Command;
 
 use crate::cluster::fixture::{free_addresses, with_timeout};

@@ -2,7 +2,11 @@
 
 use std::{fs, path::Path};
 
-use leasehold::{Fence, FenceError, StoreLease, Token, WriteLeaseProvider as _};
+use leasehold::{
+    Fence, Token,
+    errors::FenceError,
+    write_leases::{StoreLease, WriteLeaseProvider as _},
+};
 use tempfile::TempDir;
 
 /// Release 0.1.2 writes these files with the code of 0.1.1.

@@ -11,7 +11,10 @@ use std::{
 };
 
 use futures_util::future::join_all;
-use leasehold::{AgentBuilder, Client, ClientBuilder, Lease, Role, Secret, Ticket, Tls};
+use leasehold::{
+    AgentBuilder, Client, ClientBuilder, Lease,
+    security::{Role, Secret, Ticket, Tls},
+};
 
 use crate::{
     cluster::fixture::{Cluster, ask_until},
@@ -211,7 +214,7 @@ async fn lease_is_kept_while_the_secret_is_replaced() {
 async fn cluster_moves_from_certificates_to_a_secret_while_it_runs() {
     let (authority, secret) = (Authority::new(), Secret::generate());
     let tls = |role: Role, name: &str| {
-        let uri = leasehold::Certificate::uri(role, &name.parse().unwrap());
+        let uri = leasehold::security::Certificate::uri(role, &name.parse().unwrap());
         let issued = authority.issue(&role.to_string(), uri.rsplit_once('/').unwrap().1);
         Tls::from_pem(authority.pem.clone(), issued.cert, issued.key)
     };

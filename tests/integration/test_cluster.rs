@@ -7,7 +7,8 @@ use std::{
 
 use futures_util::future::{Either, select};
 use leasehold::{
-    Client, LossReason,
+    Client,
+    errors::LossReason,
     test_cluster::{TestCluster, TestClusterError},
 };
 use tokio::time::timeout;

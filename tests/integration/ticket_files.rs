@@ -5,7 +5,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use leasehold::{Client, Role, Secret, Ticket};
+use leasehold::{
+    Client,
+    security::{Role, Secret, Ticket},
+};
 use tempfile::TempDir;
 
 use crate::cluster::fixture::Cluster;

@@ -8,8 +8,9 @@ use std::{path::Path, time::Duration};
 
 use certificates::Authority;
 use leasehold::{
-    Agent, AgentBuilder, Client, ConfigFault, ConnectError, LeasePermissions, Permissions, Role, StartError,
-    Tls, TlsFault,
+    Agent, AgentBuilder, Client,
+    errors::{ConfigFault, ConnectError, StartError, TlsFault},
+    security::{LeasePermissions, Permissions, Role, Tls},
 };
 use tempfile::TempDir;
 
@@ -141,8 +142,9 @@ async fn changed_certificate_files_are_read_without_a_reload_call() {
 #[tokio::test]
 async fn empty_list_of_allowed_names_is_refused() {
     for role in [Role::Member, Role::Client, Role::Reader] {
-        let builder =
-            leasehold::Agent::builder("a").discover(["127.0.0.1:1"]).secret(leasehold::Secret::generate());
+        let builder = leasehold::Agent::builder("a")
+            .discover(["127.0.0.1:1"])
+            .secret(leasehold::security::Secret::generate());
         let error = builder.allow(role, [""; 0]).start_in_background().await.err().unwrap().to_string();
         assert!(error.contains(&format!("allowed {role}s")) && error.contains("is empty"), "{error}");
     }

@@ -12,8 +12,9 @@ use std::{
 
 use futures_util::future::join_all;
 use leasehold::{
-    Access, Client, LeaseGuard, RaftLease, StoreLease, WriteLease, WriteLeaseProvider,
+    Client,
     test_cluster::TestCluster,
+    write_leases::{Access, LeaseGuard, RaftLease, StoreLease, WriteLease, WriteLeaseProvider},
 };
 use rustix::process::{Pid, Signal, getpid, kill_process};
 

@@ -16,8 +16,10 @@ use std::{
 };
 
 use leasehold::{
-    Access, Error, LeaseGuard, LocalLease, RaftLease, Result, Timing, WriteLease, WriteLeaseProvider,
+    Error, Result,
     conformance::Conformance,
+    settings::Timing,
+    write_leases::{Access, LeaseGuard, LocalLease, RaftLease, WriteLease, WriteLeaseProvider},
 };
 
 use crate::cluster::fixture::{Cluster, simulate_time};
@@ -38,7 +40,10 @@ mod third_party {
 
     use async_trait::async_trait;
     use chrono::{DateTime, Utc};
-    use leasehold::{Error, LeaseGuard, Result, Token, WriteLeaseProvider};
+    use leasehold::{
+        Error, Result, Token,
+        write_leases::{LeaseGuard, WriteLeaseProvider},
+    };
     use tokio::time::Instant;
 
     /// A wall clock that advances with tokio's time.
@@ -352,5 +357,5 @@ fn public_types_are_send_and_sync() {
     assert_send_and_sync::<Error>();
     assert_send_and_sync::<Box<dyn WriteLeaseProvider>>();
     assert_send_and_sync::<leasehold::Fence>();
-    assert_send_and_sync::<leasehold::LeaseLost>();
+    assert_send_and_sync::<leasehold::errors::LeaseLost>();
 }

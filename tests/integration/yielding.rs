@@ -2,7 +2,12 @@
 
 use std::time::Duration;
 
-use leasehold::{Agent, Client, LeasePermissions, Permissions, Role, Secret, Timing, leases::Waiters};
+use leasehold::{
+    Agent, Client,
+    leases::Waiters,
+    security::{LeasePermissions, Permissions, Role, Secret},
+    settings::Timing,
+};
 
 use crate::cluster::fixture::free_addresses;
 
@@ -17,7 +22,9 @@ async fn holder_yields_with_a_permission_for_only_its_names() {
         ..LeasePermissions::default()
     };
     let permissions = Permissions::default().certificate(Role::Client, "writer".parse().unwrap(), only_db);
-    let timing = Timing { ttl: PATIENCE * 2, ttl_max_default: Duration::ZERO, ..Timing::default() };
+    let mut timing = Timing::default();
+    timing.ttl = PATIENCE * 2;
+    timing.ttl_max_default = Duration::ZERO;
     let dir = tempfile::tempdir().unwrap();
     let agent = Agent::builder("a").listen(&addresses[0]).founders(&addresses).data_dir(dir.path());
     let agent = agent.timing(timing).secret(secret.clone()).permissions(permissions).start().await.unwrap();

@@ -8,7 +8,10 @@
 
 use std::{error::Error, process};
 
-use leasehold::{Client, ClientBuilder, Clock as _, SystemClock};
+use leasehold::{
+    Client, ClientBuilder,
+    time::{Clock as _, SystemClock},
+};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {

@@ -121,7 +121,7 @@ fn imported_modules(code: &str, reexports: &BTreeMap<String, String>) -> Vec<(us
     for at in find_word(code, "crate::").filter(|&at| !code[..at].ends_with('$')) {
         let tree = &code[at + "crate::".len()..];
         let tree = if tree.starts_with('{') { bracket_group(tree) } else { tree };
-        for path in use_paths(tree).into_iter().filter(|path| !is_test_switch(path) && !is_alias(path)) {
+        for path in use_paths(tree).into_iter().filter(|path| !is_test_switch(path)) {
             let module = reexports.get(&path[0]).unwrap_or(&path[0]).clone();
             found.push((line_number(code, at), module));
         }
@@ -132,11 +132,6 @@ fn imported_modules(code: &str, reexports: &BTreeMap<String, String>) -> Vec<(us
 /// Failpoints and injected bugs are allowed everywhere. They don't exist in a build without the feature `chaos`.
 fn is_test_switch(path: &[String]) -> bool {
     matches!(path, [runtime, switch, ..] if runtime == "runtime" && (switch == "injected_bug" || switch == "failpoint"))
-}
-
-/// Every folder may offer the old names of its own items.
-fn is_alias(path: &[String]) -> bool {
-    matches!(path, [interface, aliases, ..] if interface == "interface" && aliases == "aliases")
 }
 
 /// The names that `lib.rs` re-exports, with their modules.

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use leasehold::{AgentBuilder, ClientBuilder, Quotas};
+use leasehold::{AgentBuilder, ClientBuilder, settings::Quotas};
 
 /// The default is plaintext, and changes no quota.
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]

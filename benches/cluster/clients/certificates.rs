@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path};
 
-use leasehold::{Certificate, Tls};
+use leasehold::security::{Certificate, Tls};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, SanType,

@@ -8,7 +8,7 @@ use std::{
 
 use futures_util::{StreamExt as _, stream};
 use harness::worker::{self, Worker};
-use leasehold::{Client, ClientBuilder, Lease, Timing};
+use leasehold::{Client, ClientBuilder, Lease, settings::Timing};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::json;
 

@@ -9,7 +9,7 @@ use std::{
     },
 };
 
-use leasehold::{Agent, Client, ClusterHandle, LossReason, diagnostics::Diagnostic};
+use leasehold::{Agent, Client, ClusterHandle, diagnostics::Diagnostic, errors::LossReason};
 use pyo3::prelude::*;
 
 use crate::{

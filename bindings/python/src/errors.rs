@@ -1,10 +1,10 @@
 //! Converts the errors of the library to the exceptions in `leasehold/_errors.py`.
 
 use leasehold::{
-    AcquireError, ClusterHandle, Error, FenceError, HolderInfo, LossReason, MemberError, Mode, Name,
-    RenewError, Token, TransferError,
+    ClusterHandle, Error, Token,
     diagnostics::{Diagnose, Diagnostic, SettingNames, find_other_total},
-    errors::InitError,
+    errors::{AcquireError, FenceError, InitError, LossReason, MemberError, RenewError, TransferError},
+    leases::{HolderInfo, Mode, Name},
 };
 use pyo3::prelude::*;
 use tokio::time::Sleep;

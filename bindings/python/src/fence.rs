@@ -9,7 +9,7 @@ use std::{
     sync::{Arc, Mutex, mpsc},
 };
 
-use leasehold::{FenceError, Token};
+use leasehold::{Token, errors::FenceError};
 use pyo3::prelude::*;
 use tokio::sync::oneshot;
 

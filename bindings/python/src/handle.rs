@@ -7,9 +7,11 @@ use std::{
 };
 
 use leasehold::{
-    Agent, ClusterHandle, HolderInfo, MemberReport, Mode, Name, ReadError, Token, WaiterInfo,
+    Agent, ClusterHandle, Token,
     diagnostics::{Diagnostic, SettingNames},
-    leases::Waiters,
+    errors::ReadError,
+    leases::{HolderInfo, Mode, Name, WaiterInfo, Waiters},
+    members::MemberReport,
 };
 use pyo3::{exceptions::PyValueError, prelude::*};
 

@@ -17,7 +17,11 @@ use std::{
 };
 
 use leasehold::{
-    AgentName, LossReason, Name, TransferError, TransferTo, diagnostics::Diagnostic, shards::Shard,
+    diagnostics::Diagnostic,
+    errors::{LossReason, TransferError},
+    leases::{Name, TransferTo},
+    members::AgentName,
+    shards::Shard,
 };
 use pyo3::prelude::*;
 use tokio::sync::{SetOnce, watch};

@@ -1,6 +1,10 @@
 //! [`Names`]: what a lock is on.
 
-use leasehold::{ClusterHandle, LeaseRequest, Name, ReadError};
+use leasehold::{
+    ClusterHandle,
+    errors::ReadError,
+    leases::{LeaseRequest, Name},
+};
 use pyo3::prelude::*;
 
 /// `Names` of `leasehold/_names.py`: one name, a set, or any one of several names.

@@ -15,8 +15,10 @@ use std::{
 };
 
 use leasehold::{
-    AcquireError, ClusterHandle, HolderInfo, Lease, LeaseRequest,
+    ClusterHandle, Lease,
     diagnostics::{Diagnose as _, Diagnostic},
+    errors::AcquireError,
+    leases::{HolderInfo, LeaseRequest},
 };
 use pyo3::prelude::*;
 use tokio::sync::{Notify, OnceCell};

@@ -5,8 +5,9 @@
 use std::{collections::BTreeMap, future::poll_fn, pin::pin, sync::Mutex, time::Duration};
 
 use leasehold::{
-    ClusterHandle, Mode,
+    ClusterHandle,
     diagnostics::{Diagnostic, find_other_total},
+    leases::Mode,
 };
 use tokio::time::{Instant, sleep};
 

@@ -1,8 +1,11 @@
 //! The library's reports as dictionaries, from which Python makes the dataclasses in `leasehold/_reports.py`.
 
 use leasehold::{
-    Change, ChangeKind, HolderInfo, Leader, MemberReport, Mode, NameReport, WaiterInfo, events::ExpiryCause,
-    leases::SetInfo, shards::WorkerInfo,
+    elections::Leader,
+    events::{Change, ChangeKind, ExpiryCause},
+    leases::{HolderInfo, Mode, NameReport, SetInfo, WaiterInfo},
+    members::MemberReport,
+    shards::WorkerInfo,
 };
 use pyo3::prelude::*;
 

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use leasehold::{Role, Secret, Ticket};
+use leasehold::security::{Role, Secret, Ticket};
 use pyo3::prelude::*;
 
 use crate::{errors::rejected, handle::duration};

@@ -4,10 +4,11 @@
 use std::{path::PathBuf, time::Duration};
 
 use leasehold::{
-    Client, Role, Timing, Tls,
+    Client,
     diagnostics::Diagnostic,
     local::{Local, PerHost},
-    settings::{AgentBuilder, ClientBuilder},
+    security::{Role, Tls},
+    settings::{AgentBuilder, ClientBuilder, Timing},
 };
 use pyo3::{exceptions::PyValueError, prelude::*};
 

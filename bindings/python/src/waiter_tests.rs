@@ -5,7 +5,7 @@
 
 use std::sync::Mutex;
 
-use leasehold::{WaiterInfo, leases::Waiters};
+use leasehold::leases::{WaiterInfo, Waiters};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::process::lock;

@@ -8,7 +8,11 @@ use std::{
     time::Duration,
 };
 
-use leasehold::{Change, ChangeKind, HolderInfo, Name, ReadError};
+use leasehold::{
+    errors::ReadError,
+    events::{Change, ChangeKind},
+    leases::{HolderInfo, Name},
+};
 use pyo3::prelude::*;
 
 use crate::{
@@ -51,7 +55,7 @@ impl<S, T> Stream<S, T> {
 
 /// The library's watch, with all current leases in place of their first page.
 struct Changes {
-    watch: leasehold::Watch,
+    watch: leasehold::events::Watch,
     connection: Connection,
     name: String,
     is_prefix: bool,
@@ -106,7 +110,7 @@ pub(crate) struct Watch {
 
 impl Watch {
     pub(crate) fn new(
-        watch: leasehold::Watch,
+        watch: leasehold::events::Watch,
         connection: Connection,
         name: String,
         is_prefix: bool,
@@ -143,15 +147,15 @@ type Leadership = Option<LeaderFields>;
 /// The leaders of an election.
 #[pyclass(frozen, module = "leasehold._native")]
 pub(crate) struct Observer {
-    stream: ProcessBound<Arc<Stream<leasehold::Observer, Leadership>>>,
+    stream: ProcessBound<Arc<Stream<leasehold::elections::Observer, Leadership>>>,
 }
 
 impl Observer {
-    pub(crate) fn new(observer: leasehold::Observer) -> Self {
+    pub(crate) fn new(observer: leasehold::elections::Observer) -> Self {
         Self { stream: ProcessBound::new(Arc::new(Stream::new(observer))) }
     }
 
-    fn stream(&self) -> PyResult<&Arc<Stream<leasehold::Observer, Leadership>>> {
+    fn stream(&self) -> PyResult<&Arc<Stream<leasehold::elections::Observer, Leadership>>> {
         self.stream.get().map_err(|parent| inherited("this observer", parent))
     }
 }
@@ -163,7 +167,7 @@ impl Observer {
         let stream = self.stream()?.clone();
         Call::start(py, async move {
             let mut observer = stream.source.lock().await;
-            let fields = |leader: Option<leasehold::Leader>| leader.map(LeaderFields::from);
+            let fields = |leader: Option<leasehold::elections::Leader>| leader.map(LeaderFields::from);
             Ok::<_, Failure>(stream.is_ready() || stream.put(observer.next().await.map(fields)))
         })
     }

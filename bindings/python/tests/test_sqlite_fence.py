@@ -35,13 +35,3 @@ def test_fence_commits_only_its_own_transactions(tmp_path, mode, journal):
         assert connection.execute("SELECT * FROM note").fetchall() == [("committed",), ("pending",)]
 
 
-def test_pickle_of_one_name_is_that_of_release_0_1_6():
-    released = (
-        b"ccopy_reg\n_reconstructor\np0\n(cleasehold._sql_fence\nSqlFence\np1\nc__builtin__\nobject\np2\nNtp3\nRp4\n"
-        b"(dp5\nV_name\np6\nVnotes\np7\nsV_token\np8\nI7\nsb."
-    )
-    with closing(sqlite3.connect(":memory:")) as connection:
-        assert pickle.dumps(SqlFence.open(connection, "notes", 7), protocol=0) == released
-        SqlFence.open(connection, "notes", 9)
-        with pytest.raises(StaleToken):
-            pickle.loads(released).admit(connection)

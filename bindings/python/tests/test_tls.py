@@ -30,9 +30,7 @@ def test_certificates_protect_a_cluster(tmp_path: Path, monkeypatch: pytest.Monk
         texts = Tls(*(Path(path).read_bytes() for path in (client.ca, client.certificate, client.key)))
         strings = Tls(texts.ca.decode(), texts.certificate.decode(), texts.key.decode())
         monkeypatch.setenv("HOME", str(tmp_path))
-        for_later_directory = Tls("ca.crt", "backup.crt", "backup.key")
         monkeypatch.chdir(tmp_path)
-        connect(address, tls=for_later_directory).close()
         relative = Tls("ca.crt", "backup.crt", "backup.key")
         monkeypatch.chdir("/")
         for tls in (texts, strings, relative, Tls("~/ca.crt", Path("~/backup.crt"), "~/backup.key")):

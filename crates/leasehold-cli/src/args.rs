@@ -115,9 +115,6 @@ pub(crate) enum Command {
     /// Print the man page of this program or of a command
     #[command(after_help = commands::manual::MAN_HELP)]
     Man(ManArgs),
-    /// Show what a lease guarantees when the network fails
-    #[command(hide = true)]
-    Demo,
 }
 
 #[derive(Args)]
@@ -306,7 +303,7 @@ pub(crate) struct CertsIssueArgs {
     pub(crate) replace: bool,
 }
 
-/// See [`leasehold::Role`].
+/// See [`leasehold::security::Role`].
 #[derive(Clone, Copy, ValueEnum)]
 pub(crate) enum CertRole {
     /// An agent: everything
@@ -317,7 +314,7 @@ pub(crate) enum CertRole {
     Reader,
 }
 
-impl From<CertRole> for leasehold::Role {
+impl From<CertRole> for leasehold::security::Role {
     fn from(role: CertRole) -> Self {
         match role {
             CertRole::Member => Self::Member,

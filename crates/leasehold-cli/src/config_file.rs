@@ -57,7 +57,7 @@ pub(crate) fn definition() -> clap::Command {
         .value_name("FILE")
         .value_parser(value_parser!(PathBuf))
         .help("Read flags from a TOML file");
-    let definition = crate::aliases::add_to(Cli::command()).mut_subcommands(|command| {
+    let definition = Cli::command().mut_subcommands(|command| {
         if accepts_file(&command) { command.arg(config.clone()) } else { command }
     });
     crate::args::help_layout::apply_to(accept_usual_input(variables::add_to(definition)))
@@ -288,9 +288,7 @@ impl ConfigFile<'_> {
         command_name: &str,
         definition: &clap::Command,
     ) -> Result<BTreeMap<String, Setting>, CliError> {
-        let mut table = toml_syntax::parse(self.text).map_err(|(line, message)| self.error(line, message))?;
-        crate::aliases::rename_keys(table.get_mut())
-            .map_err(|(span, why)| self.error(self.line_of(span), why))?;
+        let table = toml_syntax::parse(self.text).map_err(|(line, message)| self.error(line, message))?;
         let commands: Vec<&clap::Command> =
             definition.get_subcommands().filter(|command| accepts_file(command)).collect();
         // Settings at the top of the file, and those in the command's own table.

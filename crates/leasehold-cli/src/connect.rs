@@ -4,9 +4,11 @@ use std::{cmp::Ordering, time::Duration};
 
 use clap::parser::ValueSource;
 use leasehold::{
-    Client, ClientBuilder, ConnectError, Secret, Ticket, Tls,
+    Client, ClientBuilder,
     environment::values::process_name,
+    errors::ConnectError,
     local::{Local, LocalError},
+    security::{Secret, Ticket, Tls},
 };
 
 use crate::{

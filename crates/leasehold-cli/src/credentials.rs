@@ -6,7 +6,11 @@ use std::{
 };
 
 use clap::parser::ValueSource;
-use leasehold::{Secret, Ticket, Tls, diagnostics::Diagnose, environment::values::contains_secret};
+use leasehold::{
+    diagnostics::Diagnose,
+    environment::values::contains_secret,
+    security::{Secret, Ticket, Tls},
+};
 
 use crate::{
     args::{ConnectArgs, SecretFileArgs, TlsArgs},

@@ -3,10 +3,11 @@
 use std::{io, net::ToSocketAddrs as _, process::ExitCode};
 
 use leasehold::{
-    AcquireError, ConfigError, ConfigFault, ConnectError, MemberError, ReadError, RecoverError, RevokeError,
-    StartError, StorageError,
     diagnostics::{Diagnose, Diagnostic, SettingNames, lacks_majority},
-    errors::InitError,
+    errors::{
+        AcquireError, ConfigError, ConfigFault, ConnectError, InitError, MemberError, ReadError,
+        RecoverError, RevokeError, StartError, StorageError,
+    },
     http::HttpError,
 };
 use rustix::io::Errno;

@@ -4,7 +4,6 @@
 //! | --- | --- |
 //! | `args.rs`, `args/`, `help.rs` | the flags, and the help of the program |
 //! | `variables.rs`, `config_file.rs` | the environment variables and the file that can set flags |
-//! | `aliases.rs` | old spellings, which the help doesn't show |
 //! | `commands/` | one module for each command, or for a few that belong together, with their help |
 //! | `input/` | files, paths, lists and names as people write them |
 //! | `connect.rs`, `credentials.rs` | connecting to a cluster; secrets, tickets and certificates |
@@ -19,7 +18,6 @@
 // Only tests may panic. All other code returns an error that says what to do.
 #![cfg_attr(not(test), warn(clippy::panic, clippy::unreachable))]
 
-mod aliases;
 mod args;
 mod commands;
 mod config_file;

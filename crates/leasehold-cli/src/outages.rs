@@ -2,7 +2,7 @@
 
 use std::{convert::Infallible, time::Duration};
 
-use leasehold::{Client, ReadError, diagnostics::Diagnostic};
+use leasehold::{Client, diagnostics::Diagnostic, errors::ReadError};
 
 use crate::{
     error::{NO_MAJORITY, SEE_STATUS},

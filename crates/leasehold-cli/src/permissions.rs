@@ -5,10 +5,11 @@ mod file_format;
 use std::{os::unix::fs::FileTypeExt as _, path::Path};
 
 use leasehold::{
-    AgentName, LeasePermissions, NamePattern, Permissions, Role,
     diagnostics::{Diagnose as _, Diagnostic},
     http::values::{TOKEN_BYTES_MIN, parse_bearer_token},
     look_alike,
+    members::AgentName,
+    security::{LeasePermissions, NamePattern, Permissions, Role},
 };
 
 use self::file_format::{Entry, Names, PermissionsFile};

@@ -49,7 +49,9 @@ async fn another_replica_writes_when_the_writer_is_cut_off_or_stopped() {
             .listen(address)
             .founders(addresses)
             .network(&network)
-            .timing(Timing { ttl: Duration::from_secs(4), ..Timing::fast_lan() });
+            .timing({ let mut timing = Timing::fast_lan();
+timing.ttl = Duration::from_secs(4);
+timing });
         let agent = agent.start_in_background().await.unwrap();
         services.push(service(&agent, &file));
         agents.push(agent);
@@ -81,7 +83,9 @@ async fn writer_keeps_its_lease_while_requests_saturate_the_service() {
     let dir = tempfile::tempdir().unwrap();
     let ttl = Duration::from_secs(2);
     let agent = Agent::builder("only").listen("a:1").founders(["a:1"]).network(&InProcessNetwork::new(1));
-    let agent = agent.timing(Timing { ttl, ..Timing::default() }).start().await.unwrap();
+    let agent = agent.timing({ let mut timing = Timing::default();
+timing.ttl = ttl;
+timing }).start().await.unwrap();
     let services = [service(&agent, &dir.path().join("notes.db"))];
     write(&services, &[0], "first").await;
     let token = agent.holder(ELECTION).await.unwrap().unwrap().token;

@@ -40,7 +40,8 @@ impl AgentBuilder {
     /// The name in the certificate.
     pub(super) fn certified_name(&self) -> Option<String> {
         #[cfg(feature = "tls")]
-        if let Some(Ok(certificate)) = self.backends.security.tls.as_ref().map(crate::Tls::certificate)
+        if let Some(Ok(certificate)) =
+            self.backends.security.tls.as_ref().map(crate::transport::Tls::certificate)
             && let Some((_, name)) = certificate.identity
         {
             return Some(name.as_str().to_owned());

@@ -43,7 +43,7 @@ impl AgentBuilder {
     /// follow them. An agent that starts before DHCP has answered [waits for the network](Peers::hints) before it votes.
     ///
     /// ```no_run
-    /// # async fn start(secret: leasehold::Secret) -> leasehold::Result<()> {
+    /// # async fn start(secret: leasehold::security::Secret) -> leasehold::Result<()> {
     /// let agent = leasehold::AgentBuilder::default().lan(true).secret(secret).data_dir("data").start().await?;
     /// # agent.shutdown().await; Ok(()) }
     /// ```
@@ -72,7 +72,9 @@ impl AgentBuilder {
         let mut fleet = crc32fast::Hasher::new();
         fleet.update(self.cluster_name.as_deref().unwrap_or(LAN_CLUSTER_NAME).as_bytes());
         #[cfg(feature = "tls")]
-        if let Some(Ok(authority)) = self.backends.security.secret.as_ref().map(crate::Secret::authority) {
+        if let Some(Ok(authority)) =
+            self.backends.security.secret.as_ref().map(crate::transport::Secret::authority)
+        {
             fleet.update(authority.as_bytes());
         }
         let ports: Vec<u16> = match self.advertise.as_deref().and_then(split_address) {

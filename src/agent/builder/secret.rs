@@ -4,7 +4,7 @@ use super::AgentBuilder;
 use crate::transport::Secret;
 
 impl AgentBuilder {
-    /// Encrypts all connections, and admits only peers that have the same secret, or a [`Ticket`](crate::Ticket) of it.
+    /// Encrypts all connections, and admits only peers that have the same secret, or a [`Ticket`](crate::security::Ticket) of it.
     ///
     /// Two other settings let a running cluster [move to a secret](crate::operations::tls#moving-to-a-secret). With
     /// [`tls`](Self::tls), the agent also works with peers that have only certificates. Otherwise, with

@@ -418,7 +418,7 @@ impl Handler for AgentServer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{LeaseId, types::limits::RENEW_MAX};
+    use crate::types::{LeaseId, limits::RENEW_MAX};
 
     #[test]
     fn oversized_request_is_refused_before_it_is_decoded() {

@@ -5,14 +5,16 @@ use std::{
 };
 
 use crate::{
-    Agent, Client, InProcessNetwork, Timing,
+    Agent, Client,
     agent::disaster_recovery::{Holders, Recovery, StepHook, Survey, recover, recover_with_hook, survey},
+    config::Timing,
     error::RecoverError,
     runtime::{
         self,
         clock::{Clock as _, SystemClock},
     },
     storage::{DataDir, DiskJournal, Journal as _, StorageError, tests::copy_dir},
+    transport::InProcessNetwork,
     types::{AgentName, ClusterId, NodeId, Token, limits::RECOVERY_INDEX_GAP},
 };
 

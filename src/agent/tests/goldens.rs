@@ -160,7 +160,7 @@ fn relayed_calls_have_their_golden_encodings() {
 fn queries_have_their_golden_encodings() {
     let queries = [
         ("slowdowns", Query::Slowdowns),
-        ("lease", Query::Lease(crate::LeaseId::from_bits(7))),
+        ("lease", Query::Lease(crate::types::LeaseId::from_bits(7))),
         ("health", Query::Health { is_forwarded: true }),
         ("health_with_risks", Query::HealthWithRisks { is_forwarded: true }),
         ("profile", Query::Profile),
@@ -194,7 +194,7 @@ fn queries_have_their_golden_encodings() {
     let at_risk =
         ClusterHealth { survives_zone_loss: Some(false), warnings: vec![text("w")], ..health.clone() };
     let with_zones = ClusterHealth {
-        zones: [(crate::NodeId::from_bits(7), text("z"))].into(),
+        zones: [(crate::types::NodeId::from_bits(7), text("z"))].into(),
         zone_votes: [(text("z"), 1)].into(),
         ..at_risk.clone()
     };

@@ -198,7 +198,7 @@ mod tests {
         assert_eq!(l3(&history), []);
         history.tenures.push(tenure(1, "b", 77, 30 * S, 31 * S));
         assert_eq!(l3(&history).len(), 1);
-        let acquire = CallRequest::Acquire { mode: crate::Mode::Exclusive, waits: false };
+        let acquire = CallRequest::Acquire { mode: crate::types::Mode::Exclusive, waits: false };
         history.calls.push(call(acquire, 30 * S, 31 * S, CallResponse::Granted(id(78), token(78))));
         assert_eq!(l3(&history).len(), 2);
     }
@@ -226,7 +226,7 @@ mod tests {
         let violations = |asked: &str, logged: &str, believed: &str| {
             let mut history = History::default();
             granted(&mut history, 1, S, logged, 1);
-            let acquire = CallRequest::Acquire { mode: crate::Mode::Exclusive, waits: false };
+            let acquire = CallRequest::Acquire { mode: crate::types::Mode::Exclusive, waits: false };
             let got = call(acquire, S, 2 * S, CallResponse::Granted(id(1), token(1)));
             history.calls.push(Call { set: Some(set(asked)), ..got });
             history.tenures.push(tenure(0, "a", 1, 2 * S, 3 * S));

@@ -62,8 +62,6 @@ pub use self::{
     tokens::{fence, l2},
 };
 use super::history::History;
-#[doc(hidden)]
-pub use crate::interface::aliases::chaos_check::*;
 
 /// A violation of a rule.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -92,14 +90,14 @@ impl fmt::Display for Violation {
 /// A checker.
 pub type Checker = fn(&History) -> Vec<Violation>;
 
-/// The checkers of release 0.1.0. The length is a part of the type, so [`l11`] and [`l12`] are only in [`all`].
-pub const ALL: [Checker; 13] = [l1, l2, l3, l4, l5, l6, l7, l8, l9, l10, once_per_period, fence, members];
+/// All checkers.
+pub const ALL: &[Checker] =
+    &[l1, l2, l3, l4, l5, l6, l7, l8, l9, l10, once_per_period, fence, members, l11, l12];
 
 /// The violations that all checkers find, sorted by time.
 #[must_use]
 pub fn all(history: &History) -> Vec<Violation> {
-    let mut found: Vec<Violation> =
-        ALL.into_iter().chain([l11 as Checker, l12]).flat_map(|check| check(history)).collect();
+    let mut found: Vec<Violation> = ALL.iter().flat_map(|check| check(history)).collect();
     found.sort_by_key(|violation| violation.at);
     found
 }

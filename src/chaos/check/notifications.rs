@@ -192,7 +192,8 @@ mod tests {
         let by = AgentName::new("agent-1").unwrap();
         history.tenures[0].reasons = vec![LossReason::Revoked { by, reason: "so".to_owned() }];
         assert_eq!(l10(&history).len(), 1, "nobody revoked it");
-        let back = LossReason::ClockWentBack { from: crate::Moment::NEVER, to: crate::Moment::ZERO };
+        let back =
+            LossReason::ClockWentBack { from: crate::types::Moment::NEVER, to: crate::types::Moment::ZERO };
         history.tenures[0].reasons = vec![back];
         assert_eq!(l10(&history).len(), 1, "no clock went back");
         for reason in [LossReason::AgentStopped, LossReason::ClientClosed, LossReason::AccessClosed] {

@@ -150,7 +150,7 @@ mod tests {
             granted(&mut history, 3, 1_020 * S, "a", 2);
             history.log.get_mut(&3).unwrap().changes[0].retry_failed = retry_failed;
             if is_seen {
-                let request = CallRequest::Acquire { mode: crate::Mode::Exclusive, waits: true };
+                let request = CallRequest::Acquire { mode: crate::types::Mode::Exclusive, waits: true };
                 let response = CallResponse::Granted(id(1), crate::Token::new(1));
                 history.calls.push(call(request, 1_000 * S, 1_000 * S, response));
             }

@@ -13,7 +13,7 @@ const DETECTION: Duration = Duration::from_millis(1_500);
 /// The time for repeating the messages that a bad link has lost.
 const REPETITIONS: Duration = Duration::from_secs(4);
 
-/// The bounds of the rule, for the default [`Timing`](crate::Timing).
+/// The bounds of the rule, for the default [`Timing`](crate::settings::Timing).
 impl LastingFaults {
     /// The longest election.
     #[must_use]

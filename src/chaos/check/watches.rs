@@ -228,14 +228,14 @@ mod tests {
         let name = Name::new("a").unwrap();
         let info = |bits, holders| HolderInfo {
             agent: AgentName::new("agent-0").unwrap(),
-            node: crate::NodeId::from_bits(1),
+            node: crate::types::NodeId::from_bits(1),
             token: token(bits),
             since: chrono::DateTime::UNIX_EPOCH,
             ttl: 10 * S,
             metadata: bytes::Bytes::new(),
             revoked: false,
             waiters: 0,
-            mode: crate::Mode::Exclusive,
+            mode: crate::types::Mode::Exclusive,
             holders,
             age: Duration::ZERO,
             set: None,

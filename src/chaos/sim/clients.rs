@@ -85,7 +85,7 @@ impl Sim {
     }
 
     /// Lets the processes of two agents see each other's end, as on one machine. So each of them frees the other's leases that
-    /// [end with their process](crate::LeaseRequest::ends_with_process). Without this, only the next start of the same agent does.
+    /// [end with their process](crate::leases::LeaseRequest::ends_with_process). Without this, only the next start of the same agent does.
     ///
     /// Their clocks, disks and links stay their own. For a third agent, call it again with the same `beside`.
     pub fn share_wills(&self, agent: usize, beside: usize) {

@@ -49,7 +49,7 @@ use crate::runtime::{lock, simulation};
 /// A service outside of the cluster is never paused or killed, and an agent that is cut off from its peers still reaches it. Only
 /// in some seeds, an [isolated](crate::chaos::Fault::Isolate) agent doesn't. The script calls from outside, too.
 ///
-/// A [watchdog](crate::LeaseRequest::watchdog) stops no request that is on its way. So for an embedded database, which ends with
+/// A [watchdog](crate::leases::LeaseRequest::watchdog) stops no request that is on its way. So for an embedded database, which ends with
 /// its process, use a plain value, and sleep before each write.
 pub struct Remote<S> {
     name: Arc<str>,

@@ -5,7 +5,10 @@ use std::{rc::Rc, sync::Arc, time::Duration};
 use futures_util::{FutureExt as _, future::join_all};
 
 use super::{MS, S, Workload, acquire, record_loss, release};
-use crate::{Agent, Mode, Name, types::limits::BATCHED_METADATA_BYTES_MAX};
+use crate::{
+    Agent,
+    types::{Mode, Name, limits::BATCHED_METADATA_BYTES_MAX},
+};
 
 /// Enough that most are free.
 const NAMES: [&str; 12] = ["b0", "b1", "b2", "b3", "b4", "b5", "b6", "b7", "b8", "b9", "b10", "b11"];

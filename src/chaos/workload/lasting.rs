@@ -12,9 +12,12 @@ use futures_util::future::{join, join_all};
 
 use super::{S, give_up_after};
 use crate::{
-    AcquireError, ChangeKind, ClusterHandle, Mode, Name,
+    ClusterHandle,
     chaos::{history::Probe, recorder::record_leaders, sim::Sim},
+    error::AcquireError,
+    rpc::ChangeKind,
     runtime::select2,
+    types::{Mode, Name},
 };
 
 /// Each program holds a lease with each of these. Short ones are lost if the faults are bad, and that must be safe.

@@ -13,13 +13,15 @@ use super::{
     watchers::{watch_agents_in_turn, watch_while_running},
 };
 use crate::{
-    Agent, Lease, LeaseRequest, Mode, Name,
+    Agent, Lease,
     chaos::{
         convergence::converge,
         history::{CallRequest, CallResponse, Probe, RecordedSet, WatchedNames},
         sim::Sim,
     },
+    lease::LeaseRequest,
     runtime::{Either, select2},
+    types::{Mode, Name},
 };
 
 /// Sorted. `src.rs` sorts between `src` and the names below it, but is not in its subtree.

@@ -4,11 +4,13 @@ use std::rc::Rc;
 
 use super::{MS, S, Workload};
 use crate::{
-    Agent, ReadError, Watch,
+    Agent,
     chaos::{
         history::{WatchRecord, WatchSession, WatchedNames},
         sim::Sim,
     },
+    error::ReadError,
+    lease::Watch,
     runtime::select2,
 };
 

@@ -164,7 +164,7 @@ async fn client_sends_the_same_request_to_the_next_agent_after_each_kind_of_fail
         stopped(),
         ok(),
     ]);
-    let request = Request::Release { lease_id: crate::LeaseId::from_bits(5), exit_code: None };
+    let request = Request::Release { lease_id: crate::types::LeaseId::from_bits(5), exit_code: None };
     let answer = client.ask(&request, LONG, None).await;
     assert_eq!(answer.result, Ok(Response::Index(7)));
     assert!(answer.repeated);
@@ -226,7 +226,7 @@ async fn request_adds_little_load_to_agents_that_are_slow_or_full() {
 async fn waiting_request_moves_on_when_another_request_does() {
     let status = || CallResult::Response(Response::QueueStatus(QueueStatus::Unknown));
     let (client, transport) = new_client([CallResult::Silence, CallResult::NotSent, ok(), status()]);
-    let wait = Request::AwaitGrant { lease_id: crate::LeaseId::from_bits(5), timeout_ms: 60_000 };
+    let wait = Request::AwaitGrant { lease_id: crate::types::LeaseId::from_bits(5), timeout_ms: 60_000 };
     let waiting = runtime::spawn({
         let client = client.clone();
         async move { client.ask(&wait, Duration::from_secs(120), None).await.result.unwrap() }
@@ -259,7 +259,7 @@ async fn client_keeps_its_ip_version_while_no_host_answers() {
 #[tokio::test]
 async fn closed_client_sends_no_requests() {
     let (client, transport) = new_client([]);
-    let clock: Arc<dyn crate::Clock> = Arc::new(SystemClock);
+    let clock: Arc<dyn crate::runtime::clock::Clock> = Arc::new(SystemClock);
     client.close(&crate::lease::Renewer::new(clock, runtime::Host::default())).await;
     assert!(matches!(client.applied_index(LONG).await, Err(RequestError::Stopped(_))));
     assert_eq!(called(&transport), [""; 0]);

@@ -17,8 +17,8 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use super::*;
 use crate::{
-    Certificate, Tls,
     testing::certificates::{Authority, Issued},
+    transport::{Certificate, Tls},
     types::{LeasePermissions, Permissions, Role},
 };
 

@@ -1,6 +1,6 @@
 //! [`GroupWatch`]: keeps the view of a group up to date.
 //!
-//! It sends the same requests as [`Watch`](crate::Watch). But a worker also needs to know up to which index it has all changes, and
+//! It sends the same requests as [`Watch`](crate::events::Watch). But a worker also needs to know up to which index it has all changes, and
 //! must fail if it may not read them.
 //!
 //! A watch begins with the current leases, and begins again if it has missed changes. If they don't fit into its answer, the

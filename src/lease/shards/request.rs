@@ -89,14 +89,14 @@ pub struct ShardRequest {
 }
 
 impl ShardRequest {
-    /// The [ttl](crate::LeaseRequest::ttl) of all leases of this worker. If it dies, the others get its shards after this time.
+    /// The [ttl](crate::leases::LeaseRequest::ttl) of all leases of this worker. If it dies, the others get its shards after this time.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
         self
     }
 
     /// How long a [recalled](crate::shards::Shard::recalled) shard stays valid, so that the program can finish its work and release
-    /// it. Then it is lost with [`LossReason::Revoked`](crate::LossReason::Revoked). The next owner starts when the shard is dropped,
+    /// it. Then it is lost with [`LossReason::Revoked`](crate::errors::LossReason::Revoked). The next owner starts when the shard is dropped,
     /// or has expired. Default 10 s, at most 24 h.
     ///
     /// Hazard: a program that hangs delays each move by this time and a ttl.
@@ -112,7 +112,7 @@ impl ShardRequest {
         self
     }
 
-    /// The [deadlock group](crate::LeaseRequest::program) of all leases of this worker. Give it if its other requests have one.
+    /// The [deadlock group](crate::leases::LeaseRequest::program) of all leases of this worker. Give it if its other requests have one.
     pub fn program(mut self, name: &str) -> Self {
         self.program = Some(name.to_owned());
         self

@@ -18,7 +18,7 @@ use crate::{
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> leasehold::Result<()> {
-/// # let network = leasehold::InProcessNetwork::new(1);
+/// # let network = leasehold::settings::InProcessNetwork::new(1);
 /// # let agent = leasehold::Agent::builder("agent-a").listen("127.0.0.1:7101").founders(["127.0.0.1:7101"])
 /// #     .network(&network).start().await?;
 /// let worker = agent.shards("orders", 4).join().await?;

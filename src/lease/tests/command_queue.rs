@@ -7,7 +7,8 @@ use tokio::sync::mpsc;
 
 use super::*;
 use crate::{
-    ClusterHandle, Lease, Timing,
+    ClusterHandle, Lease,
+    config::Timing,
     error::AcquireError,
     lease::{Renewer, UsualAnswers},
     rpc::{Cause, RenewRejection, Response},
@@ -91,8 +92,8 @@ impl Requester for Scripted {
         NodeId::from_bits(1)
     }
 
-    fn cluster_id(&self) -> crate::ClusterId {
-        crate::ClusterId::from_bits(1)
+    fn cluster_id(&self) -> crate::types::ClusterId {
+        crate::types::ClusterId::from_bits(1)
     }
 
     fn acquires_max(&self) -> usize {

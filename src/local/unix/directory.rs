@@ -30,7 +30,7 @@ use fs2::FileExt;
 use nix::unistd::{Uid, User, geteuid};
 
 use super::{claims::Claims, machine, reserve};
-use crate::{Secret, local::LocalError, runtime, types::ClusterId};
+use crate::{local::LocalError, runtime, transport::Secret, types::ClusterId};
 
 /// The directories of a user's machines, below the home directory. Several machines may share that.
 const IN_HOME: &str = ".local/state/leasehold";

@@ -1,4 +1,4 @@
-//! [`Heartbeats`]: when each [`LeaseGuard`](crate::LeaseGuard) was last granted or renewed.
+//! [`Heartbeats`]: when each [`LeaseGuard`](crate::write_leases::LeaseGuard) was last granted or renewed.
 //!
 //! A guard lasts until its expiry, also when all clients have ended. But each start of the server begins the ttl again. So the guard of
 //! a crashed writer would never expire, if all later programs run for less than a ttl. This file tells a start that it has.

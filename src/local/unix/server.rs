@@ -16,13 +16,13 @@ use super::{
     reserve::Reserve,
 };
 use crate::{
-    Secret,
     agent::Agent,
     config::Timing,
     error::StartError,
     local::LocalError,
     runtime::{self, Either, Spawner},
     storage::StorageError,
+    transport::Secret,
 };
 
 /// The agent's address in the membership and for clients. It is never resolved, and stays the same although the port changes.

@@ -60,8 +60,12 @@ pub(in crate::local) async fn connect(
     Local { directory, program, unreachable_wait, host }: Local,
     name: String,
 ) -> Result<Client, LocalError> {
-    let directory = directory.map(|path| path.resolve().to_owned());
-    let program = program.map(|path| path.resolve().to_owned());
+    if let Some(path) = &directory
+        && let Err(cause) = path.check()
+    {
+        return Err(LocalError::Directory { path: path.get().to_owned(), detail: cause.to_string() });
+    }
+    let directory = directory.map(|path| path.get().to_owned());
 
     AgentName::new(&name)
         .map_err(|error| ConnectError::Config(ConfigError { faults: vec![error.into()] }))?;

@@ -21,9 +21,8 @@ use openraft::{
 use tokio::sync::Notify;
 
 use crate::{
-    AgentName, Name, Timing,
     codec::{self, FORMAT_VERSION},
-    config::Quotas,
+    config::{Quotas, Timing},
     raft::{
         Compaction, ConfigChange, Consensus, ConsensusError, Member, Replica,
         log::Log,
@@ -36,7 +35,7 @@ use crate::{
     state_machine::{Command, Entry, Outcome},
     storage::{DataDir, DiskJournal, Journal, MemoryJournal, RecoveredState, WriteCallback, WriteSnapshot},
     transport::{InProcessNetwork, LocalIdentity, Role, Transport},
-    types::{NodeId, Token, limits::PROPOSALS_IN_FLIGHT_MAX},
+    types::{AgentName, Name, NodeId, Token, limits::PROPOSALS_IN_FLIGHT_MAX},
 };
 
 async fn log_and_state_machine(
@@ -298,7 +297,7 @@ async fn log_with_many_commands_in_few_entries_is_compacted_and_keeps_its_indexe
     replica.raise_version(FORMAT_VERSION);
     let (first, mut log) = (replica.read().index(), consensus.log.clone());
     let cancel =
-        Entry { wall_unix_ms: 0, command: Command::Cancel { lease_id: crate::LeaseId::from_bits(1) } };
+        Entry { wall_unix_ms: 0, command: Command::Cancel { lease_id: crate::types::LeaseId::from_bits(1) } };
     for _ in 0..10 {
         assert!(
             within_10_s(consensus.propose_all::<ConsensusError>(vec![Ok(cancel.clone()); 50]))

@@ -82,7 +82,7 @@ where
     let transport = Arc::new(FakePeer { respond, sizes: Mutex::default() });
     let addresses = AddressBook::default();
     let pacers = PacerFactory {
-        elections: SharedElections::new(NodeId::from_bits(1), crate::Timing::default()),
+        elections: SharedElections::new(NodeId::from_bits(1), crate::config::Timing::default()),
         addresses: addresses.clone(),
         log: Log::new(Arc::new(MemoryJournal::new()), RecoveredState::default(), Default::default()).unwrap(),
         urgent: watch::channel(UrgentCommits::default()).1,

@@ -8,7 +8,10 @@ use std::{
 };
 
 use super::*;
-use crate::{Clock as _, SystemClock, types::Moment};
+use crate::{
+    runtime::clock::{Clock as _, SystemClock},
+    types::Moment,
+};
 
 /// The number of entries that are not purged.
 const UNPURGED_ENTRIES: u64 = 20_000;

@@ -101,7 +101,7 @@ impl StreamNetwork {
     /// Hands a stream that a peer has opened to the agent on this network. Immediate; call it from any thread.
     ///
     /// `from` names the peer's machine, by its socket address or its key. It is shown in the log, and counts for the quota
-    /// [`handshakes_per_host`](crate::Quotas::handshakes_per_host). It gives no rights.
+    /// [`handshakes_per_host`](crate::settings::Quotas::handshakes_per_host). It gives no rights.
     ///
     /// # Errors
     /// No agent listens at the moment, or it has too many waiting streams. The stream is dropped, and the peer dials again.

@@ -184,6 +184,6 @@ async fn silent_client_is_closed_after_its_own_interval() {
 fn ticks_of_members_meet_and_leave_time_for_an_answer() {
     let ms = Duration::from_millis;
     for (now, left) in [(7_000, 1_000), (7_002, 998), (7_125, 875), (7_126, 1_874), (7_999, 1_001)] {
-        assert_eq!(until_multiple(crate::Moment::ZERO + ms(now), ms(1_000)), ms(left));
+        assert_eq!(until_multiple(crate::types::Moment::ZERO + ms(now), ms(1_000)), ms(left));
     }
 }

@@ -61,7 +61,7 @@ use self::{
 };
 use crate::{
     config::{TlsError, TlsFault},
-    runtime::{clock, paths::GivenPath},
+    runtime::{clock, paths::absolute_path},
     types::{
         AgentName, Role,
         limits::{TLS_EXPIRY_WARNING, TLS_RELOAD_PAUSE},
@@ -118,7 +118,7 @@ struct TlsState {
 impl Tls {
     /// Certificates from PEM files: those of the authorities (several while one replaces another), the agent's own
     /// certificate (followed by intermediate ones, if any), and its private key, without a passphrase. Each file has at
-    /// most [`TLS_FILE_BYTES_MAX`](crate::limits::TLS_FILE_BYTES_MAX) bytes. It may be in UTF-8, or in UTF-16 with a
+    /// most [`TLS_FILE_BYTES_MAX`](crate::limits::tls::TLS_FILE_BYTES_MAX) bytes. It may be in UTF-8, or in UTF-16 with a
     /// byte order mark, or be one certificate or key in DER.
     pub fn from_files(
         ca: impl Into<PathBuf>,
@@ -126,9 +126,9 @@ impl Tls {
         key: impl Into<PathBuf>,
     ) -> Self {
         let files = PemSource::Files {
-            ca: GivenPath::new(ca.into()),
-            certificate: GivenPath::new(certificate.into()),
-            key: GivenPath::new(key.into()),
+            ca: absolute_path(ca.into()),
+            certificate: absolute_path(certificate.into()),
+            key: absolute_path(key.into()),
         };
         Self::new(Source::Pem(files))
     }

@@ -9,12 +9,11 @@ use std::{
 use super::{certificate::sha256, text_form::TextForm};
 use crate::{
     config::{TlsError, TlsFault},
-    runtime::paths::GivenPath,
     types::limits::TLS_FILE_BYTES_MAX,
 };
 
 pub(super) enum PemSource {
-    Files { ca: GivenPath, certificate: GivenPath, key: GivenPath },
+    Files { ca: std::path::PathBuf, certificate: std::path::PathBuf, key: std::path::PathBuf },
     Texts(PemTexts),
 }
 
@@ -30,7 +29,7 @@ impl PemSource {
     pub(super) fn names(&self) -> [String; 3] {
         match self {
             Self::Files { ca, certificate, key } => {
-                [ca, certificate, key].map(|path| path.resolve().display().to_string())
+                [ca, certificate, key].map(|path| path.display().to_string())
             }
             Self::Texts(_) => ["ca", "cert", "key"].map(|what| format!("({what}, given as text)")),
         }
@@ -39,7 +38,7 @@ impl PemSource {
     pub(super) fn read(&self) -> Result<PemTexts, TlsError> {
         let (ca, certificate, key) = match self {
             Self::Texts(texts) => return Ok(texts.clone()),
-            Self::Files { ca, certificate, key } => (ca.resolve(), certificate.resolve(), key.resolve()),
+            Self::Files { ca, certificate, key } => (ca, certificate, key),
         };
         let mut faults = Vec::new();
         let mut read = |what, path: &Path| {

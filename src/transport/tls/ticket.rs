@@ -27,10 +27,10 @@ use crate::{
 /// Stands for mDNS among the addresses in the text of a ticket. No address looks like it.
 const LAN: &str = "lan";
 
-/// Admits one client or reader to a cluster that has a [`Secret`](crate::Secret): under one name, with one role, and for
+/// Admits one client or reader to a cluster that has a [`Secret`](crate::security::Secret): under one name, with one role, and for
 /// a limited time.
 ///
-/// [`Secret::ticket`](crate::Secret::ticket) and `leasehold ticket` make one, and
+/// [`Secret::ticket`](crate::security::Secret::ticket) and `leasehold ticket` make one, and
 /// [`Client::from_ticket`](crate::Client::from_ticket) uses it. It contains the addresses of agents, the authority, and a
 /// certificate with its key, but not the secret. `Debug` and errors never show the key.
 ///

@@ -44,16 +44,6 @@ impl Diagnostic {
         self.detail(Self::new(cause))
     }
 
-    /// [`help`](Self::help) with a text whose settings must be parsed. Only for the CLI of earlier releases.
-    pub fn with_remedy(self, remedy: impl fmt::Display) -> Self {
-        self.help(Self::unsplit(remedy))
-    }
-
-    /// [`or_help`](Self::or_help) with a text whose settings must be parsed. Only for the CLI of earlier releases.
-    pub fn or_remedy(self, remedy: impl fmt::Display) -> Self {
-        self.or_help(Self::unsplit(remedy))
-    }
-
     /// A name, a reason or a path of the user, for a line that will be parsed. It gets quotes if it could be misread.
     pub fn quote_if_needed(text: impl fmt::Display) -> String {
         let text = text.to_string();
@@ -79,13 +69,6 @@ impl SettingNames {
     #[must_use]
     pub fn translate_field(self, field: &str, value: &str) -> String {
         if LOG_FIELDS.contains(&field) { self.translate(value) } else { value.to_owned() }
-    }
-
-    /// A whole record of a log, also inside its quotes. This can change a user's text, so prefer
-    /// [`translate_field`](Self::translate_field).
-    #[must_use]
-    pub fn translate_record(self, record: &str) -> String {
-        record.split_inclusive('"').map(|text| self.translate(text)).collect()
     }
 }
 

@@ -1,4 +1,4 @@
-//! [`WriteGuard`], and the state that it shares with its heartbeat task and its [`Access`](crate::Access).
+//! [`WriteGuard`], and the state that it shares with its heartbeat task and its [`Access`](crate::write_leases::Access).
 
 use std::{
     fmt,
@@ -21,7 +21,7 @@ use crate::{
     write_lease::WriteLease,
 };
 
-/// The right to write, until it is lost. Made by [`Access::write`](crate::Access::write).
+/// The right to write, until it is lost. Made by [`Access::write`](crate::write_leases::Access::write).
 ///
 /// A task in the background sends a heartbeat every ttl/3. If a heartbeat fails, or takes longer than ttl/4, the task
 /// sends another one, until the deadline. Then the guard is lost: [`check`](Self::check) fails and
@@ -40,7 +40,7 @@ use crate::{
 ///
 /// No clock protects a write if the process pauses between `check` and the write. Pass the [`token`](Self::token) to
 /// the resource, and let a [`Fence`](crate::Fence) there reject smaller ones. Send it before your first read, too. For a
-/// resource that knows no tokens, use a [watchdog](crate::Access::watchdog).
+/// resource that knows no tokens, use a [watchdog](crate::write_leases::Access::watchdog).
 #[must_use = "dropping the guard releases the lease"]
 pub struct WriteGuard {
     state: Arc<GuardState>,
@@ -79,8 +79,8 @@ impl WriteGuard {
         self.state.loss(reason)
     }
 
-    /// Whether to stop writing: the guard is lost, or it has a [grace period](crate::Access::grace_period) and a stop waits for it,
-    /// or it [yields](crate::RaftLease::yield_to) to a waiter. In the last two cases it is still valid, so finish the work, and close or drop the guard.
+    /// Whether to stop writing: the guard is lost, or it has a [grace period](crate::write_leases::Access::grace_period) and a stop waits for it,
+    /// or it [yields](crate::write_leases::RaftLease::yield_to) to a waiter. In the last two cases it is still valid, so finish the work, and close or drop the guard.
     #[must_use]
     pub fn is_recalled(&self) -> bool {
         self.state.recall.is_cancelled() || self.check().is_err()
@@ -106,7 +106,7 @@ impl WriteGuard {
     }
 
     /// The fencing token: larger than those of all earlier grants. Only a guard of a `Custom` provider may have
-    /// none: see [`Access::tokens_from`](crate::Access::tokens_from).
+    /// none: see [`Access::tokens_from`](crate::write_leases::Access::tokens_from).
     #[must_use]
     pub fn token(&self) -> Option<Token> {
         self.state.token

@@ -8,7 +8,7 @@
 //!
 //! # The problem
 //!
-//! A [`WriteLeaseProvider`](crate::WriteLeaseProvider) has three methods, and a guard with a date of expiry. Its user
+//! A [`WriteLeaseProvider`](crate::write_leases::WriteLeaseProvider) has three methods, and a guard with a date of expiry. Its user
 //! must renew the lease in time, and stop writing in time if renewals fail. Calls may hang, and the date may come
 //! from the wall clock of another machine. [`Access`] handles this for every provider.
 //!
@@ -31,7 +31,7 @@
 //! | this machine's wall clock, compared with the provider's | effect |
 //! | --- | --- |
 //! | ahead by less than the lease's length | the guard is valid for that much less |
-//! | ahead by more | [`AccessError::ClocksDisagree`](crate::AccessError::ClocksDisagree), and the lease is released |
+//! | ahead by more | [`AccessError::ClocksDisagree`](crate::errors::AccessError::ClocksDisagree), and the lease is released |
 //! | behind | **the guard is valid for that much too long**, up to [`ttl_at_most`](Access::ttl_at_most) |
 //! | changed while a guard is held | none: it was read at the acquire |
 //!
@@ -93,7 +93,7 @@ use crate::{
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> leasehold::Result<()> {
-/// use leasehold::{Access, AccessError, Error, WriteLease};
+/// use leasehold::{Error, errors::AccessError, write_leases::{Access, WriteLease}};
 ///
 /// let access = Access::read_write(WriteLease::Local);
 /// let guard = access.write().await?; // fails if another writer holds the lease
@@ -231,7 +231,7 @@ impl Access {
     /// for each grant; must not block. By default only [`WriteLease::token`] is asked, which always comes first.
     ///
     /// ```
-    /// # use leasehold::{Access, Token, WriteLease};
+    /// # use leasehold::{Token, write_leases::{Access, WriteLease}};
     /// # fn of(lease: WriteLease) -> Access {
     /// // A provider whose lease ids are "<random>-<version>".
     /// Access::read_write(lease).tokens_from(|guard| {
@@ -271,7 +271,7 @@ impl Access {
     /// expires.
     ///
     /// # Errors
-    /// The provider's error, such as [`AcquireError::Held`](crate::AcquireError::Held), if another writer holds the
+    /// The provider's error, such as [`AcquireError::Held`](crate::errors::AcquireError::Held), if another writer holds the
     /// lease. [`Error::Unavailable`](crate::Error::Unavailable) if this build has no such provider. Otherwise
     /// [`AccessError`]: each variant says whether the call may have had an effect.
     pub async fn write(&self) -> Result<WriteGuard> {

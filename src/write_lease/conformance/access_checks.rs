@@ -1,4 +1,4 @@
-//! The rules for the guards of an [`Access`](crate::Access) with this provider.
+//! The rules for the guards of an [`Access`](crate::write_leases::Access) with this provider.
 
 use super::{Outcome, Setup, ensure, text};
 use crate::{error::AccessError, expiry::holder::LossReason, lease::Error, runtime};

@@ -5,7 +5,7 @@
 //! ```no_run
 //! use std::time::Duration;
 //!
-//! use leasehold::{StoreLease, WriteLease, conformance::Conformance};
+//! use leasehold::{conformance::Conformance, write_leases::{StoreLease, WriteLease}};
 //!
 //! # async fn example() {
 //! let folder = tempfile::tempdir().unwrap();
@@ -22,7 +22,7 @@
 //! | file | tests |
 //! | --- | --- |
 //! | `lease_checks.rs` | the three methods of a provider, one rule in each test |
-//! | `access_checks.rs` | the guards of an [`Access`](crate::Access) |
+//! | `access_checks.rs` | the guards of an [`Access`](crate::write_leases::Access) |
 //! | `contention.rs` | many writers that stop, die and lose their connections: never two holders |
 
 mod access_checks;

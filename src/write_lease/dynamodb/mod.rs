@@ -50,7 +50,7 @@ use crate::{
 
 /// The partition key of the table.
 const KEY: &str = "name";
-/// The name behind [`WriteLease::DynamoDB`](crate::WriteLease::DynamoDB).
+/// The name behind [`WriteLease::DynamoDB`](crate::write_leases::WriteLease::DynamoDB).
 const DEFAULT_NAME: &str = "leasehold.write";
 
 impl StoreLease {
@@ -69,7 +69,7 @@ impl StoreLease {
     /// again and again, on the same value or a clone. Only the value that has granted a guard, or a clone, can renew it.
     ///
     /// # Errors
-    /// [`AcquireError::Name`](crate::AcquireError::Name) if the name is invalid.
+    /// [`AcquireError::Name`](crate::errors::AcquireError::Name) if the name is invalid.
     pub fn dynamodb(table: &str, name: &str) -> Result<Self> {
         Self::new("dynamodb", name, DynamoDbStore::new(table, OnceCell::new()))
     }
@@ -77,13 +77,13 @@ impl StoreLease {
     /// The same as [`dynamodb`](Self::dynamodb), with a client that you have configured. That client does its own DNS lookups.
     ///
     /// # Errors
-    /// [`AcquireError::Name`](crate::AcquireError::Name) if the name is invalid.
+    /// [`AcquireError::Name`](crate::errors::AcquireError::Name) if the name is invalid.
     pub fn dynamodb_with(client: Client, table: &str, name: &str) -> Result<Self> {
         Self::new("dynamodb", name, DynamoDbStore::new(table, OnceCell::new_with(Some(client))))
     }
 }
 
-/// The write lease behind [`WriteLease::DynamoDB`](crate::WriteLease::DynamoDB). A process has one for each table, until
+/// The write lease behind [`WriteLease::DynamoDB`](crate::write_leases::WriteLease::DynamoDB). A process has one for each table, until
 /// it ends: the lease must remember what it has seen.
 pub(super) fn lease_of_table(table: &str) -> Result<&'static StoreLease> {
     static LEASES: Mutex<BTreeMap<String, &'static StoreLease>> = Mutex::new(BTreeMap::new());

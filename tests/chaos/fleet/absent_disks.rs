@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use leasehold::{ClusterId, chaos::NemesisOp};
+use leasehold::{chaos::NemesisOp, members::ClusterId};
 
 use super::harness::{Fleet, Storage, TTL_MAX, tell};
 use crate::{S, recorded_log::RecordedLog};

@@ -3,8 +3,8 @@
 use std::{cell::RefCell, collections::BTreeSet, env, rc::Rc, time::Duration};
 
 use leasehold::{
-    MemberRole,
     chaos::{NemesisOp, Sim},
+    members::MemberRole,
 };
 
 use super::harness::{EXPECT, Storage};

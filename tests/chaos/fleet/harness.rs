@@ -10,8 +10,9 @@ use futures_util::{
     future::{Either, join, join_all, select},
 };
 use leasehold::{
-    Client, ClusterHandle, ClusterId, Lease,
+    Client, ClusterHandle, Lease,
     chaos::{InjectedBug, NemesisOp, Sim, SimBuilder, TraceEvent, check},
+    members::ClusterId,
 };
 use tracing_subscriber::{Layer as _, filter::Targets, layer::SubscriberExt as _};
 

@@ -2,7 +2,12 @@
 
 use std::rc::Rc;
 
-use leasehold::{ClusterId, Lease, LossReason, chaos::NemesisOp, errors::InitError};
+use leasehold::{
+    Lease,
+    chaos::NemesisOp,
+    errors::{InitError, LossReason},
+    members::ClusterId,
+};
 
 use super::harness::{CLIENT, Fleet, Setup, Storage};
 use crate::{

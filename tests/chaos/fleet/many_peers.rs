@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use leasehold::{MemberRole, chaos::NemesisOp};
+use leasehold::{chaos::NemesisOp, members::MemberRole};
 
 use super::{
     crowd::{Crowd, Source, large_size},

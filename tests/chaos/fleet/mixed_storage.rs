@@ -2,7 +2,10 @@
 
 use std::{ops::Range, time::Duration};
 
-use leasehold::{ClusterId, MemberRole, chaos::NemesisOp};
+use leasehold::{
+    chaos::NemesisOp,
+    members::{ClusterId, MemberRole},
+};
 
 use super::{
     harness::{Fleet, Setup, Storage, TTL_MAX},

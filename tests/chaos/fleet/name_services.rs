@@ -1,9 +1,9 @@
 //! Name services that give only some of the addresses, or one that has gone to another fleet.
 
 use leasehold::{
-    ClusterId,
     chaos::{DnsConditions, NemesisOp},
     errors::AcquireError,
+    members::ClusterId,
 };
 
 use super::harness::{CLIENT, Fleet, Storage, TTL_MAX, tell};

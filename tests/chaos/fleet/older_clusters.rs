@@ -3,8 +3,10 @@
 use std::{rc::Rc, time::Duration};
 
 use leasehold::{
-    ClusterHandle, Lease, LossReason, MemberRole,
+    ClusterHandle, Lease,
     chaos::{DnsConditions, NemesisOp},
+    errors::LossReason,
+    members::MemberRole,
 };
 
 use super::harness::{CLIENT, Fleet, OTHER_CLIENT, Storage, TTL_MAX, tell};

@@ -9,7 +9,7 @@ use super::{
 use crate::S;
 
 /// Starts agents, of which the first ones are the founders.
-async fn found(fleet: &Fleet, founders: usize, agents: usize) -> leasehold::ClusterId {
+async fn found(fleet: &Fleet, founders: usize, agents: usize) -> leasehold::members::ClusterId {
     (0..agents).for_each(|agent| fleet.set_founders(agent, 0..founders));
     fleet.start(0..agents);
     let cluster = fleet.settled().await;

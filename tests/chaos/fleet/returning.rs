@@ -2,8 +2,9 @@
 //! agents that return under their names without their data.
 
 use leasehold::{
-    MemberRole, Timing,
     chaos::{DnsConditions, LinkConditions, NemesisOp},
+    members::MemberRole,
+    settings::Timing,
 };
 
 use super::harness::{Fleet, Storage, TTL_MAX, tell};

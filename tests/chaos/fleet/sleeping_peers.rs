@@ -6,8 +6,8 @@ use std::{collections::VecDeque, pin::pin, time::Duration};
 
 use futures_util::future::select;
 use leasehold::{
-    ClusterId, MemberRole,
     chaos::{DiskFault, LinkConditions, NemesisOp},
+    members::{ClusterId, MemberRole},
 };
 
 use super::{

@@ -1,6 +1,6 @@
 //! Fleets of one to five replicas come back by themselves, or say which command helps.
 
-use leasehold::{MemberRole, chaos::NemesisOp};
+use leasehold::{chaos::NemesisOp, members::MemberRole};
 
 use super::harness::{CLIENT, Fleet, Storage, tell};
 use crate::S;

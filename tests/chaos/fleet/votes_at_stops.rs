@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use leasehold::{
-    MemberRole,
     chaos::{LinkConditions, NemesisOp},
+    members::MemberRole,
 };
 
 use super::{

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use futures_util::{FutureExt as _, future::join_all};
 use leasehold::{
-    ClusterHandle, LossReason,
+    ClusterHandle,
     chaos::{NemesisOp, Sim, SimBuilder},
-    errors::ShardError,
+    errors::{LossReason, ShardError},
     shards::{Shard, ShardWorker},
 };
 
@@ -163,7 +163,10 @@ fn worker_whose_watch_has_missed_changes_catches_up() {
         }
         sim.nemesis(NemesisOp::Rejoin(behind));
         let kind = watch.next().await.unwrap().kind;
-        assert!(matches!(kind, leasehold::ChangeKind::CurrentLeases { lagged: true, .. }), "{kind:?}");
+        assert!(
+            matches!(kind, leasehold::events::ChangeKind::CurrentLeases { lagged: true, .. }),
+            "{kind:?}"
+        );
 
         sim.sleep(S).await;
         assert!(shards.iter().all(|shard| shard.lease().check().is_ok()));

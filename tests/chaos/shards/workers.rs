@@ -10,8 +10,9 @@ use std::{
 
 use futures_util::{FutureExt as _, future::select};
 use leasehold::{
-    ClusterHandle, Lease, LossReason, Token,
+    ClusterHandle, Lease, Token,
     chaos::Sim,
+    errors::LossReason,
     shards::{Shard, ShardWorker},
 };
 use tokio::sync::Notify;

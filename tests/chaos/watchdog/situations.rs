@@ -4,9 +4,13 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::FutureExt as _;
 use leasehold::{
-    Access, AcquireError, Error, Lease, LocalLease, LossReason, ManualClock, MemberRole, RaftLease,
-    StoreLease, TransferError, TransferTo, WriteLease,
+    Error, Lease,
     chaos::{DiskFault, NemesisOp, Sim},
+    errors::{AcquireError, LossReason, TransferError},
+    leases::TransferTo,
+    members::MemberRole,
+    time::ManualClock,
+    write_leases::{Access, LocalLease, RaftLease, StoreLease, WriteLease},
 };
 
 use super::{NAME, TTL};

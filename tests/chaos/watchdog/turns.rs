@@ -2,7 +2,12 @@
 
 use std::{cell::RefCell, collections::BTreeSet, rc::Rc, sync::Mutex, time::Duration};
 
-use leasehold::{Access, Agent, RaftLease, WriteLease, chaos::Sim, leases::Waiters};
+use leasehold::{
+    Agent,
+    chaos::Sim,
+    leases::Waiters,
+    write_leases::{Access, RaftLease, WriteLease},
+};
 
 use super::{AGENTS, Database, FAULT_TIME, NAME, Session, TTL, faults};
 use crate::{
@@ -59,7 +64,7 @@ impl Writer {
             _ => {
                 let election = handle.election(NAME).unwrap().ttl(TTL).watchdog().yield_to(waiters);
                 let writer = &self;
-                let work = |leadership: std::sync::Arc<leasehold::Leadership>| async move {
+                let work = |leadership: std::sync::Arc<leasehold::elections::Leadership>| async move {
                     writer.write_until(|| leadership.is_recalled()).await;
                 };
                 election.lead_gracefully("", S, work).await.ok()?;

@@ -11,7 +11,12 @@ use std::{
 };
 
 use chrono::TimeDelta;
-use leasehold::{Access, AccessError, Clock as _, Error, LossReason, ManualClock, Moment};
+use leasehold::{
+    Error,
+    errors::{AccessError, LossReason},
+    time::{Clock as _, ManualClock, Moment},
+    write_leases::Access,
+};
 
 use super::faulty_provider::{
     Call,

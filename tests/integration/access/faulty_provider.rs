@@ -14,7 +14,10 @@ use std::{
 use async_trait::async_trait;
 use chrono::{DateTime, TimeDelta, Utc};
 use leasehold::{
-    Access, Clock, Error, LeaseGuard, Moment, Result, WriteGuard, WriteLease, WriteLeaseProvider, WriteLost,
+    Error, Result,
+    errors::WriteLost,
+    time::{Clock, Moment},
+    write_leases::{Access, LeaseGuard, WriteGuard, WriteLease, WriteLeaseProvider},
 };
 use tokio::{sync::watch, time::Instant};
 

@@ -1,6 +1,6 @@
 //! A stop waits for a guard with a grace period, and never releases it while its work may run.
 
-use leasehold::{Access, WriteGuard};
+use leasehold::write_leases::{Access, WriteGuard};
 use tokio::time::{Instant, sleep};
 
 use super::faulty_provider::{Call, FaultyProvider, SECOND, TTL, is_near, new_access};

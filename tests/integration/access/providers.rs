@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use leasehold::{
-    Access, AccessError, AcquireError, Agent, Error, LocalLease, LossReason, WriteGuard, WriteLease,
+    Agent, Error,
+    errors::{AccessError, AcquireError, LossReason},
+    write_leases::{Access, LocalLease, WriteGuard, WriteLease},
 };
 
 use super::faulty_provider::{Call, CallOutcome, FaultyProvider, new_access, with_timeout};
@@ -137,7 +139,7 @@ fn public_types_and_futures_are_send() {
     fn assert_send_and_sync<T: Send + Sync + 'static>() {}
     assert_send_and_sync::<Access>();
     assert_send_and_sync::<WriteGuard>();
-    assert_send_and_sync::<leasehold::WriteLost>();
+    assert_send_and_sync::<leasehold::errors::WriteLost>();
     assert_send_and_sync::<LocalLease>();
     fn assert_send<T: Send>(_: T) {}
     let access = Access::read_only();

@@ -7,7 +7,11 @@ use std::{
     time::Duration,
 };
 
-use leasehold::{Access, AccessError, Error, LossReason, Token, WriteLease};
+use leasehold::{
+    Error, Token,
+    errors::{AccessError, LossReason},
+    write_leases::{Access, WriteLease},
+};
 
 use super::faulty_provider::{
     Call, CallOutcome::*, FaultyProvider, SECOND, TTL, is_near, new_access, sleep_until, wait_for_loss,

@@ -7,7 +7,11 @@ use std::{
 };
 
 use fs2::FileExt as _;
-use leasehold::{Access, LocalLease, LossReason, ManualClock, StoreLease, WriteGuard, WriteLease};
+use leasehold::{
+    errors::LossReason,
+    time::ManualClock,
+    write_leases::{Access, LocalLease, StoreLease, WriteGuard, WriteLease},
+};
 use tokio::runtime::{Builder, Runtime};
 
 use super::faulty_provider::{FaultyProvider, TTL, new_access};

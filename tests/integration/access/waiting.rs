@@ -6,7 +6,9 @@ use std::{
 };
 
 use leasehold::{
-    Access, AccessError, Error, RaftLease, Result, StoreError, StoreLease, WriteGuard, WriteLease,
+    Error, Result,
+    errors::{AccessError, StoreError},
+    write_leases::{Access, RaftLease, StoreLease, WriteGuard, WriteLease},
 };
 use tokio::time::{Instant, sleep};
 

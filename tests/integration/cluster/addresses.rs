@@ -5,7 +5,11 @@ use std::{
     time::Duration,
 };
 
-use leasehold::{Agent, MemberReport, MemberRole, NodeId, StartError};
+use leasehold::{
+    Agent,
+    errors::StartError,
+    members::{MemberReport, MemberRole, NodeId},
+};
 
 use super::fixture::{Cluster, free_addresses, with_timeout};
 

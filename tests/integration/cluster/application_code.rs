@@ -7,8 +7,12 @@ use std::{
 
 use futures_util::future::join_all;
 use leasehold::{
-    AcquireError, Agent, AgentName, Client, ClusterHandle, HolderInfo, InProcessNetwork, ReadError,
-    StartError, Token, limits,
+    Agent, Client, ClusterHandle, Token,
+    errors::{AcquireError, ReadError, StartError},
+    leases::HolderInfo,
+    limits,
+    members::AgentName,
+    settings::InProcessNetwork,
 };
 
 use super::fixture::{Cluster, free_addresses, simulate_time, wait_until, with_timeout};
@@ -32,7 +36,7 @@ async fn take_turns(cluster: &ClusterHandle) {
 
 /// The ttl is a day, so the name is free only if each dropped lease is released before the next request.
 async fn acquire_again_after_each_drop(cluster: &ClusterHandle, name: &str) {
-    let request = || cluster.lease(name).ttl(limits::TTL_MAX);
+    let request = || cluster.lease(name).ttl(limits::leases::TTL_MAX);
     for round in 0..16 {
         drop(request().try_acquire().await.unwrap());
         // The same applies to a lease whose `acquire` was dropped, with its messages anywhere on their way.

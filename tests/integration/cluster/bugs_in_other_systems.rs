@@ -5,7 +5,11 @@
 
 use std::time::Duration;
 
-use leasehold::{AcquireError, Clock as _, LossReason, Moment, Released, SystemClock};
+use leasehold::{
+    errors::{AcquireError, LossReason},
+    leases::Released,
+    time::{Clock as _, Moment, SystemClock},
+};
 
 use super::fixture::{Cluster, simulate_time, wait_until, with_timeout};
 

@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use leasehold::{StartError, disaster_recovery};
+use leasehold::{disaster_recovery, errors::StartError};
 
 use super::{
     disaster_recovery::copy_directory,

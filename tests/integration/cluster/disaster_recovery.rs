@@ -3,8 +3,11 @@
 use std::{path::Path, time::Duration};
 
 use leasehold::{
-    Agent, ChangeKind, Client, LossReason, MemberRole, RecoverError, StartError, Token,
+    Agent, Client, Token,
     disaster_recovery::{self, Holders, Recovery},
+    errors::{LossReason, RecoverError, StartError},
+    events::ChangeKind,
+    members::MemberRole,
 };
 
 use super::fixture::{Cluster, free_addresses, wait_until, with_timeout};

@@ -5,7 +5,10 @@ use std::sync::{
     atomic::{AtomicU32, Ordering},
 };
 
-use leasehold::{Client, Leader, Observer};
+use leasehold::{
+    Client,
+    elections::{Leader, Observer},
+};
 
 use super::fixture::{Cluster, ask_until, simulate_time, wait_until, with_timeout};
 

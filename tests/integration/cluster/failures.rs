@@ -8,7 +8,11 @@ use std::{
     time::Duration,
 };
 
-use leasehold::{AcquireError, Fence, FenceError, Lease, LossReason, MemberRole};
+use leasehold::{
+    Fence, Lease,
+    errors::{AcquireError, FenceError, LossReason},
+    members::MemberRole,
+};
 
 use super::fixture::{Cluster, simulate_time, wait_until, with_timeout};
 
@@ -238,13 +242,15 @@ async fn shutdown_sends_releases_and_transfers_leadership() {
     let mut cluster = Cluster::start_in_process(3).await;
     let leader = cluster.leader().await;
     let followers = cluster.followers().await;
-    let lease = cluster.agents[leader].lease("x").ttl(leasehold::limits::TTL_MAX).acquire().await.unwrap();
+    let lease =
+        cluster.agents[leader].lease("x").ttl(leasehold::limits::leases::TTL_MAX).acquire().await.unwrap();
     let waiting = tokio::spawn({
         let agent = cluster.agents[followers[0]].clone();
         async move { agent.acquire("x").await.unwrap() }
     });
     cluster.wait_for_waiters(leader, "x", 1).await;
-    let dropped = cluster.agents[leader].lease("z").ttl(leasehold::limits::TTL_MAX).acquire().await.unwrap();
+    let dropped =
+        cluster.agents[leader].lease("z").ttl(leasehold::limits::leases::TTL_MAX).acquire().await.unwrap();
     drop(dropped);
     let ((), lost) = tokio::join!(cluster.agents[leader].shutdown(), async move { lease.lost().await });
     assert_eq!(lost.reason, LossReason::AgentStopped);

@@ -6,7 +6,9 @@
 use std::{future::Future, path::PathBuf, time::Duration};
 
 use leasehold::{
-    Agent, AgentBuilder, Client, ClientBuilder, InProcessNetwork, Lease, MemberRole, Timing,
+    Agent, AgentBuilder, Client, ClientBuilder, Lease,
+    members::MemberRole,
+    settings::{InProcessNetwork, Timing},
     test_cluster::TestCluster,
 };
 
@@ -70,7 +72,9 @@ pub async fn wait_for_renewal(lease: &Lease) {
 
 /// The default timing, for a first cluster: its leases needn't wait for the end of older ones.
 pub fn first_cluster_timing() -> Timing {
-    Timing { ttl_max_default: Duration::ZERO, ..Timing::default() }
+    let mut timing = Timing::default();
+    timing.ttl_max_default = Duration::ZERO;
+    timing
 }
 
 fn numbered_names(count: usize) -> Vec<String> {
@@ -103,7 +107,11 @@ impl Cluster {
             network: Some(InProcessNetwork::new(7)),
             addresses: (0..count).map(|n| format!("agent-{n}:7101")).collect(),
             agents: Vec::new(),
-            timing: Timing { ttl: Duration::from_secs(2), ..Timing::fast_lan() },
+            timing: {
+                let mut timing = Timing::fast_lan();
+                timing.ttl = Duration::from_secs(2);
+                timing
+            },
             names: numbered_names(count),
             folder: None,
         }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use leasehold::{
-    Agent, AgentBuilder, Client, ConfigFault, StartError,
-    errors::{AcquireError, InitError},
+    Agent, AgentBuilder, Client,
+    errors::{AcquireError, ConfigFault, InitError, StartError},
 };
 
 use super::fixture::{free_addresses, wait_until, with_timeout};
@@ -185,7 +185,7 @@ async fn one_agent_more_than_the_list_has_ports_is_told_of_all_of_them() {
 #[tokio::test(flavor = "multi_thread")]
 async fn rollout_waits_for_a_refused_agent_and_not_for_replicas_without_agents() {
     let addresses = free_addresses(3);
-    let secret = leasehold::Secret::generate();
+    let secret = leasehold::security::Secret::generate();
     let good = replica(&addresses).secret(secret).cluster_name("app");
     let member = good.clone().discover(&addresses[..1]).start_in_background().await.unwrap();
     member.init_holders_gone().await.unwrap();
@@ -193,7 +193,7 @@ async fn rollout_waits_for_a_refused_agent_and_not_for_replicas_without_agents()
     assert!(member.allows_rollout());
 
     let mut refused = start(&good.clone().cluster_name("other"), 1).await;
-    refused.extend(start(&good.secret(leasehold::Secret::generate()), 1).await);
+    refused.extend(start(&good.secret(leasehold::security::Secret::generate()), 1).await);
 
     // These start later, one after the other. So the refused agents have had twice the time that is needed.
     for _ in 0..2 {

@@ -8,7 +8,12 @@ use std::{
 };
 
 use futures_util::future::try_join_all;
-use leasehold::{Access, AgentBuilder, Lease, LossReason, RaftLease, WriteLease, local::Local};
+use leasehold::{
+    AgentBuilder, Lease,
+    errors::LossReason,
+    local::Local,
+    write_leases::{Access, RaftLease, WriteLease},
+};
 use tokio::runtime::{Builder, Runtime};
 
 use super::fixture::{Cluster, wait_until, with_timeout};

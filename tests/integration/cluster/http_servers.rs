@@ -18,7 +18,11 @@ use hyper_util::{
     rt::{TokioExecutor, TokioIo},
     service::TowerToHyperService,
 };
-use leasehold::{Agent, LeasePermissions, Permissions, http::HttpApi};
+use leasehold::{
+    Agent,
+    http::HttpApi,
+    security::{LeasePermissions, Permissions},
+};
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -152,7 +156,7 @@ async fn integers_are_those_of_json_schema() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn openapi_document_has_the_limits_of_the_library_and_of_the_cluster() {
-    use leasehold::limits::*;
+    use leasehold::limits::leases::*;
     let mut cluster = Cluster::start_in_real_time(1).await;
     let document = json_of(Connection::open(&cluster.agents[0]).await.get("/v1/openapi.json").await).await;
     let fields = &document["paths"]["/v1/acquire"]["post"]["requestBody"]["content"]["application/json"]["schema"]

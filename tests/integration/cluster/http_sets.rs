@@ -1,9 +1,9 @@
 //! Sets, any one of several names, the list of waiters and the check of a token, over HTTP (feature `http`).
 
 use leasehold::{
-    Timing,
     limits::leases::{METADATA_BYTES_MAX, SET_BYTES_MAX, SET_NAMES_MAX},
     security::{LeasePermissions, Permissions},
+    settings::Timing,
     testing::set_newest_version,
 };
 use serde_json::{Value, json};

@@ -2,7 +2,13 @@
 
 use std::time::Duration;
 
-use leasehold::{AcquireError, ChangeKind, Client, Clock as _, ClusterHandle, Mode, SystemClock};
+use leasehold::{
+    Client, ClusterHandle,
+    errors::AcquireError,
+    events::ChangeKind,
+    leases::Mode,
+    time::{Clock as _, SystemClock},
+};
 
 use super::fixture::{Cluster, simulate_time, wait_until, with_timeout};
 

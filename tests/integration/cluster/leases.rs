@@ -2,7 +2,13 @@
 
 use std::{sync::Arc, time::Duration};
 
-use leasehold::{AcquireError, ChangeKind, LossReason, Released, RenewError, Token, Watch, limits};
+use leasehold::{
+    Token,
+    errors::{AcquireError, LossReason, RenewError},
+    events::{ChangeKind, Watch},
+    leases::Released,
+    limits,
+};
 
 use super::fixture::{Cluster, simulate_time, wait_until, with_timeout};
 
@@ -12,7 +18,7 @@ async fn all_agents_see_the_holder_of_each_grant() {
     let mut last = None;
     for round in 0..6 {
         let agent = &cluster.agents[round % 3];
-        let lease = agent.lease("orders.db").ttl(limits::TTL_MAX).acquire().await.unwrap();
+        let lease = agent.lease("orders.db").ttl(limits::leases::TTL_MAX).acquire().await.unwrap();
         lease.check().unwrap();
         assert!(last < Some(lease.token()), "tokens increase (L2)");
         last = Some(lease.token());
@@ -154,7 +160,7 @@ async fn guarded_future_is_dropped_when_the_lease_is_lost() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lease_dropped_on_a_thread_without_a_runtime_is_released() {
     let mut cluster = Cluster::start_in_real_time(3).await;
-    let lease = cluster.agents[1].lease("x").ttl(limits::TTL_MAX).acquire().await.unwrap();
+    let lease = cluster.agents[1].lease("x").ttl(limits::leases::TTL_MAX).acquire().await.unwrap();
 
     std::thread::spawn(move || drop(lease)).join().unwrap();
     let next = with_timeout("the free name", cluster.agents[0].acquire("x")).await.unwrap();
@@ -203,7 +209,7 @@ async fn acquire_dropped_after_any_poll_leaves_no_lease_and_no_waiter() {
             let name = format!("x-{polls}-{held}");
             let holder = if held { Some(cluster.agents[0].acquire(&name).await.unwrap()) } else { None };
             let mut acquiring =
-                Box::pin(cluster.agents[polls % 3].lease(&name).ttl(limits::TTL_MAX).acquire());
+                Box::pin(cluster.agents[polls % 3].lease(&name).ttl(limits::leases::TTL_MAX).acquire());
             for _ in 0..polls {
                 let poll = std::future::poll_fn(|cx| std::task::Poll::Ready(acquiring.as_mut().poll(cx)));
                 if poll.await.is_ready() {
@@ -297,7 +303,7 @@ async fn watch_that_lags_gets_the_current_leases() {
     let also_held = agent.acquire("c").await.unwrap();
     let mut watch = agent.watch("b").await.unwrap();
     // Each pair of acquire and release causes two changes.
-    let pairs = limits::WATCH_BACKLOG_MAX / 2 + 64;
+    let pairs = limits::events::WATCH_BACKLOG_MAX / 2 + 64;
     let tasks = (0..64).map(|task| async move {
         for _ in 0..pairs / 64 {
             agent.acquire(&format!("a/{task}")).await.unwrap().release().await.unwrap();
@@ -334,13 +340,13 @@ async fn invalid_requests_are_refused_without_a_log_entry() {
     let before = agent.status().applied;
     let too_short = agent.lease("x").ttl(Duration::ZERO).acquire().await.unwrap_err();
     assert!(too_short.to_string().contains("0ns"), "{too_short}");
-    let long_name = "x".repeat(limits::NAME_BYTES_MAX + 1);
+    let long_name = "x".repeat(limits::leases::NAME_BYTES_MAX + 1);
     assert!(matches!(agent.acquire(&long_name).await, Err(AcquireError::Name(_))));
-    let metadata = vec![0; limits::METADATA_BYTES_MAX + 1];
+    let metadata = vec![0; limits::leases::METADATA_BYTES_MAX + 1];
     let too_much = agent.lease("x").metadata(metadata).acquire().await;
     assert!(matches!(too_much, Err(AcquireError::Metadata { .. })));
     assert_eq!(agent.status().applied, before);
-    let metadata = vec![7; limits::METADATA_BYTES_MAX];
+    let metadata = vec![7; limits::leases::METADATA_BYTES_MAX];
     let lease = agent.lease("x").metadata(metadata.clone()).acquire().await.unwrap();
     assert_eq!(agent.holder("x").await.unwrap().unwrap().metadata, metadata);
     drop(lease);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::{FutureExt as _, future::join_all};
-use leasehold::{AcquireError, Timing, limits::ACQUIRES_IN_FLIGHT_MAX};
+use leasehold::{errors::AcquireError, limits::leases::ACQUIRES_IN_FLIGHT_MAX, settings::Timing};
 
 use super::fixture::{Cluster, simulate_time, wait_until, with_timeout};
 

@@ -3,7 +3,10 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use leasehold::{
-    Agent, AgentBuilder, LossReason, MemberError, MemberReport, MemberRole, NodeId, StartError, Timing,
+    Agent, AgentBuilder,
+    errors::{LossReason, MemberError, StartError},
+    members::{MemberReport, MemberRole, NodeId},
+    settings::Timing,
 };
 use tokio::time::Instant;
 

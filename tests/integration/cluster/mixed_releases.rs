@@ -4,8 +4,9 @@
 use std::{future::Future, time::Duration};
 
 use leasehold::{
-    Agent, ChangeKind, Client, EndReason, StartError,
-    events::ExpiryCause,
+    Agent, Client,
+    errors::StartError,
+    events::{ChangeKind, EndReason, ExpiryCause},
     testing::{ARTIFICIAL_VERSION, set_newest_version, skip_tokens},
 };
 use tokio::runtime::{self, Handle, Runtime};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold::{AcquireError, http::HttpApi, limits::REQUESTS_IN_FLIGHT_MAX};
+use leasehold::{errors::AcquireError, http::HttpApi, limits::REQUESTS_IN_FLIGHT_MAX};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,

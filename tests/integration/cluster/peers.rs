@@ -3,7 +3,11 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use leasehold::{Agent, AgentBuilder, Client, ConfigFault, ConnectError, StartError, peers::Peers};
+use leasehold::{
+    Agent, AgentBuilder, Client,
+    errors::{ConfigFault, ConnectError, StartError},
+    peers::Peers,
+};
 
 use super::fixture::{free_addresses, wait_until, with_timeout};
 

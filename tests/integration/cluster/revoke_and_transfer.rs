@@ -3,8 +3,12 @@
 use std::time::Duration;
 
 use leasehold::{
-    AgentName, ChangeKind, EndReason, LossReason, Mode, RaftLease, RevokeError, TransferError, TransferTo,
-    WriteLeaseProvider as _, limits,
+    errors::{LossReason, RevokeError, TransferError},
+    events::{ChangeKind, EndReason},
+    leases::{Mode, TransferTo},
+    limits,
+    members::AgentName,
+    write_leases::{RaftLease, WriteLeaseProvider as _},
 };
 
 use super::fixture::{Cluster, simulate_time, wait_until, with_timeout};
@@ -38,12 +42,12 @@ async fn revoked_holder_learns_the_reason_and_the_next_waiter_gets_the_lease() {
     assert_eq!((revocation.by, revocation.reason), (by, reason));
     next.release().await.unwrap();
     assert_eq!(cluster.agents[0].revoke("x", "no holder").await.unwrap(), []);
-    let long = "r".repeat(leasehold::limits::REASON_BYTES_MAX + 1);
+    let long = "r".repeat(leasehold::limits::leases::REASON_BYTES_MAX + 1);
     assert!(matches!(cluster.agents[0].revoke("x", &long).await, Err(RevokeError::Reason { .. })));
     cluster.stop_all().await;
 }
 
-/// The holder of a [`LeaseGuard`](leasehold::LeaseGuard) relies on its expiry date and doesn't learn of the
+/// The holder of a [`LeaseGuard`](leasehold::write_leases::LeaseGuard) relies on its expiry date and doesn't learn of the
 /// revocation. So the next grant must wait until this date.
 #[tokio::test]
 async fn revoked_lease_guard_is_valid_until_its_expiry_date_or_its_release() {
@@ -60,7 +64,7 @@ async fn revoked_lease_guard_is_valid_until_its_expiry_date_or_its_release() {
     assert!(provider.heartbeat(&guard).await.is_err());
     next.release().await.unwrap();
 
-    let provider = provider.ttl(limits::TTL_MAX);
+    let provider = provider.ttl(limits::leases::TTL_MAX);
     let guard = provider.acquire().await.unwrap();
     let next = tokio::spawn(cluster.agents[1].lease("x").acquire());
     cluster.wait_for_waiters(0, "x", 1).await;

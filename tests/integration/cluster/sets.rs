@@ -1,10 +1,12 @@
 //! One lease on several names and subtrees, any one of several names, and whether a token is current.
 
 use leasehold::{
-    AcquireError, Agent, ChangeKind, Client, LossReason, Mode, PastEventKind, Quotas, Token, TransferError,
-    TransferTo,
-    errors::SetError,
+    Agent, Client, Token,
+    errors::{AcquireError, LossReason, SetError, TransferError},
+    events::{ChangeKind, PastEventKind},
+    leases::{Mode, TransferTo},
     limits::leases::{SET_BYTES_MAX, SET_NAMES_MAX},
+    settings::Quotas,
 };
 
 use super::fixture::{Cluster, ask_until, simulate_time, with_timeout};

@@ -7,9 +7,11 @@ use std::{
 };
 
 use leasehold::{
-    Agent, AgentBuilder, Client, LeasePermissions, Permissions, Quotas, Role, Secret, Timing,
+    Agent, AgentBuilder, Client,
     errors::ShardError,
     limits::events::WATCH_LEASES_MAX,
+    security::{LeasePermissions, Permissions, Role, Secret},
+    settings::Quotas,
     shards::{Shard, ShardRequest, ShardWorker},
 };
 
@@ -30,7 +32,7 @@ async fn start_in_process(configure: impl Fn(AgentBuilder) -> AgentBuilder) -> (
 }
 
 async fn start(mut cluster: Cluster, configure: impl Fn(AgentBuilder) -> AgentBuilder) -> (Cluster, Agent) {
-    cluster.timing = Timing { ttl: LONG, ..cluster.timing };
+    cluster.timing.ttl = LONG;
     let agent = configure(cluster.builder(0)).start().await.unwrap();
     cluster.agents.push(agent.clone());
     (cluster, agent)

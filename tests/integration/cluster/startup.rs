@@ -3,7 +3,11 @@
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use leasehold::{Agent, ConfigFault, InProcessNetwork, StartError, Timing};
+use leasehold::{
+    Agent,
+    errors::{ConfigFault, StartError},
+    settings::{InProcessNetwork, Timing},
+};
 
 use super::fixture::{Cluster, free_addresses, simulate_time, wait_until, with_timeout};
 

@@ -9,8 +9,11 @@ use std::{
 
 use futures_util::future::{join_all, try_join_all};
 use leasehold::{
-    Agent, AgentBuilder, BindError, Client, ConfigFault, ConnectError, MemberRole, Role, Secret, StartError,
+    Agent, AgentBuilder, Client,
+    errors::{BindError, ConfigFault, ConnectError, StartError},
+    members::MemberRole,
     peers::{Peers, StreamNetwork},
+    security::{Role, Secret},
 };
 use tempfile::TempDir;
 use tokio_util::sync::CancellationToken;

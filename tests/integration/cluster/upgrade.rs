@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 
-use leasehold::{Agent, Client, StartError, Timing};
+use leasehold::{Agent, Client, errors::StartError, settings::Timing};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpListener, TcpStream},
@@ -167,12 +167,10 @@ async fn rolling_restart_of_five_members_loses_no_lease() {
 async fn leadership_is_transferred_at_once_although_a_voter_is_unreachable() {
     simulate_time();
     let mut cluster = Cluster::new_in_process(5);
-    cluster.timing = Timing {
-        election_timeout_min: Duration::from_millis(1_900),
-        election_timeout_max: Duration::from_secs(2),
-        ttl: Duration::from_secs(8),
-        ..Timing::default()
-    };
+    cluster.timing = Timing::default();
+    cluster.timing.election_timeout_min = Duration::from_millis(1_900);
+    cluster.timing.election_timeout_max = Duration::from_secs(2);
+    cluster.timing.ttl = Duration::from_secs(8);
     cluster.start_all().await;
     for _ in 0..2 {
         let leader = cluster.leader().await;

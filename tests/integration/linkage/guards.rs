@@ -6,8 +6,10 @@
 use std::{path::Path, time::Duration};
 
 use leasehold::{
-    Access, AcquireError, Client, Error, LeaseGuard, RaftLease, StoreLease, WriteLease,
-    WriteLeaseProvider as _, local::Local,
+    Client, Error,
+    errors::AcquireError,
+    local::Local,
+    write_leases::{Access, LeaseGuard, RaftLease, StoreLease, WriteLease, WriteLeaseProvider as _},
 };
 
 use crate::cluster::fixture::{Cluster, ask_until, start_test_cluster, wait_until};
@@ -144,5 +146,5 @@ fn guard_in_a_file_survives_its_provider_and_its_runtime() {
     };
     let _guard = acquire().unwrap();
     let refused = acquire();
-    assert!(matches!(refused, Err(Error::Store(leasehold::StoreError::Held { .. }))), "{refused:?}");
+    assert!(matches!(refused, Err(Error::Store(leasehold::errors::StoreError::Held { .. }))), "{refused:?}");
 }

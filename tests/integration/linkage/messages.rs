@@ -2,7 +2,11 @@
 
 use std::{error::Error, io};
 
-use leasehold::{Agent, Client, Mode, errors::InitError, leases::Name};
+use leasehold::{
+    Agent, Client,
+    errors::InitError,
+    leases::{Mode, Name},
+};
 
 use crate::cluster::fixture::{Cluster, simulate_time};
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold::{RaftLease, WriteLeaseProvider as _};
+use leasehold::write_leases::{RaftLease, WriteLeaseProvider as _};
 
 use crate::cluster::fixture::Cluster;
 

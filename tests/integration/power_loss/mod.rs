@@ -28,7 +28,7 @@ use std::{
 
 use bytes::Bytes;
 use leasehold::{
-    StorageError,
+    errors::StorageError,
     testing::{Journal, RecoveredState},
 };
 

@@ -5,7 +5,10 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use leasehold::{Certificate, Secret, http::HttpApi};
+use leasehold::{
+    http::HttpApi,
+    security::{Certificate, Secret},
+};
 use rustls::{
     ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
     client::{

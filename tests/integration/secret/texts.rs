@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold::{Role, Secret, Ticket};
+use leasehold::security::{Role, Secret, Ticket};
 
 use super::{HOUR, private_part};
 

@@ -6,7 +6,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use leasehold::{Access, StoreLease, WriteLease, WriteLeaseProvider as _, conformance::Conformance};
+use leasehold::{
+    conformance::Conformance,
+    write_leases::{Access, StoreLease, WriteLease, WriteLeaseProvider as _},
+};
 
 use super::{
     connect, contention,

@@ -2,7 +2,10 @@
 
 use std::path::Path;
 
-use leasehold::{Access, RaftLease, Result, Token, WriteGuard, WriteLease};
+use leasehold::{
+    Result, Token,
+    write_leases::{Access, RaftLease, WriteGuard, WriteLease},
+};
 
 use super::{connect, ttl};
 use crate::{

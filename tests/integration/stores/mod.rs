@@ -34,7 +34,7 @@ mod servers;
 
 use std::{path::Path, time::Duration};
 
-use leasehold::{StoreLease, WriteLease};
+use leasehold::write_leases::{StoreLease, WriteLease};
 
 use crate::effort::{Effort, effort};
 

@@ -11,7 +11,7 @@ use std::{
 };
 
 use fs2::FileExt as _;
-use leasehold::{Access, WriteGuard};
+use leasehold::write_leases::{Access, WriteGuard};
 
 use super::{connect, contention, ttl};
 

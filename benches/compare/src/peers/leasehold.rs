@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use harness::{Result, load::Locks};
-use leasehold::{Agent, Lease, MemberRole};
+use leasehold::{Agent, Lease, members::MemberRole};
 
 use super::{Client, Node, Role, Storage, System, locked_version};
 

@@ -104,19 +104,11 @@ def expanded_path(path: str | os.PathLike[str], directory: str | None = None) ->
 
     absolute = os.path.join(directory or working_directory(), written)
 
-    # Release 0.1.6 resolves a path at its use, so a program may rely on a later working directory.
-    exists = outside_loop(os.path.lexists)
-    if directory and not exists(absolute) and exists(written):
-        logging.getLogger("leasehold").warning(
-            "%r is missing, so %r in the new working directory is used; give an absolute path", absolute, written
-        )
-        return expanded_path(written)
-
     expanded = os.path.expanduser(written)
     if expanded == written:
         return absolute
 
-    if exists(absolute):
+    if outside_loop(os.path.lexists)(absolute):
         # An empty data directory or fence in the home directory would forget votes and tokens.
         logging.getLogger("leasehold").warning(
             "%r exists in the working directory, so it is used instead of %r; write its whole path, "

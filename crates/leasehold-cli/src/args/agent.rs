@@ -366,7 +366,7 @@ pub(crate) enum LogFormat {
     Json,
 }
 
-/// See [`leasehold::Timing`].
+/// See [`leasehold::settings::Timing`].
 #[derive(Clone, Copy, ValueEnum)]
 pub(crate) enum Profile {
     /// A data centre: a new leader takes over in about 0.8 s

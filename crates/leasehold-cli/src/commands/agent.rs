@@ -3,9 +3,11 @@
 use std::convert::identity;
 
 use leasehold::{
-    Agent, AgentBuilder, Quotas, Secret, Timing, Tls,
+    Agent, AgentBuilder,
     diagnostics::{Diagnose as _, Diagnostic},
     environment::unknown_variables,
+    security::{Secret, Tls},
+    settings::{Quotas, Timing},
 };
 use rustix::process::Signal;
 
@@ -36,7 +38,7 @@ pub(crate) async fn agent(args: AgentArgs) -> Result<(), CliError> {
 /// before that.
 pub(super) async fn serve_until(
     args: AgentArgs,
-    explain: fn(leasehold::StartError) -> CliError,
+    explain: fn(leasehold::errors::StartError) -> CliError,
     end: impl AsyncFnOnce(&Agent),
 ) -> Result<(), CliError> {
     crate::open_files::raise_limit();

@@ -15,7 +15,12 @@ use std::{
 };
 
 use leasehold::{
-    AgentName, Certificate, Role, Tls, TlsFault, diagnostics::Diagnose as _, http, limits::TLS_FILE_BYTES_MAX,
+    diagnostics::Diagnose as _,
+    errors::TlsFault,
+    http,
+    limits::tls::TLS_FILE_BYTES_MAX,
+    members::AgentName,
+    security::{Certificate, Role, Tls},
 };
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,

@@ -9,9 +9,10 @@ use std::{
 
 use clap::{Args, Subcommand};
 use leasehold::{
-    ClusterId, Token,
+    Token,
     disaster_recovery::{self, Holders, Recovery, Survey},
     http,
+    members::ClusterId,
 };
 use serde_json::{Value, json};
 
@@ -212,7 +213,7 @@ async fn recover(args: RecoverArgs) -> Result<(), CliError> {
             "address": recovered.address,
             "old_content": recovered.old_content.display().to_string(),
         });
-        return output::print_line(&crate::aliases::with_old_keys(answer).to_string());
+        return output::print_line(&answer.to_string());
     }
     output::print_line(&format!(
         "recovered: the cluster is now {cluster}, generation {generation}\n\

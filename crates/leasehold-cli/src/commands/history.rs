@@ -1,6 +1,6 @@
 //! `history`: what happened to a lease.
 
-use leasehold::{PastEvents, http::json};
+use leasehold::{events::PastEvents, http::json};
 
 use crate::{
     args::HistoryArgs,

@@ -4,8 +4,8 @@
 use std::ffi::OsString;
 
 use leasehold::{
-    BindError, StartError,
     diagnostics::{Diagnose as _, Diagnostic},
+    errors::{BindError, StartError},
     local::HostAgent,
 };
 

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Args;
-use leasehold::{Name, ReadError, Token};
+use leasehold::{Token, errors::ReadError, leases::Name};
 use serde_json::json;
 
 use crate::{

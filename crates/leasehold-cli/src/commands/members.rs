@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use leasehold::{
-    Client, MemberError, MemberReport, MemberRole, MemberStatus, ReadError,
+    Client,
     diagnostics::{Diagnostic, SettingNames},
+    errors::{MemberError, ReadError},
     http,
-    members::ClusterHealth,
+    members::{ClusterHealth, MemberReport, MemberRole, MemberStatus},
 };
 use serde_json::json;
 
@@ -112,7 +113,7 @@ pub(crate) async fn members(args: QueryArgs) -> Result<(), CliError> {
     client.close().await;
     if args.json {
         let members = members.iter().map(|member| http::json::member_with_zone(member, health.as_ref()));
-        return output::print_json_lines(members.map(crate::aliases::with_old_keys));
+        return output::print_json_lines(members);
     }
     let zones = health.map(|health| health.zones).unwrap_or_default();
 

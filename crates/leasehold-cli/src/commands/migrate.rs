@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use leasehold::{Migration, StorageError};
+use leasehold::{Migration, errors::StorageError};
 
 use crate::{error::CliError, output};
 

@@ -5,7 +5,6 @@ pub(crate) mod certs;
 pub(crate) mod chaos;
 #[cfg(feature = "mcp")]
 mod claims;
-pub(crate) mod demo;
 pub(crate) mod disaster_recovery;
 pub(crate) mod history;
 #[cfg(feature = "mcp")]
@@ -88,7 +87,6 @@ pub(crate) async fn execute(command: Command) -> Result<ExitCode, CliError> {
         Command::Certs(args) => certs::certs(args)?,
         Command::Completions(args) => manual::completions(&args)?,
         Command::Man(args) => manual::man(&args)?,
-        Command::Demo => crate::aliases::demo().await?,
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -2,7 +2,11 @@
 
 use std::time::Duration;
 
-use leasehold::{HolderInfo, Mode, Name, WaiterInfo, http::json, look_alike::escape};
+use leasehold::{
+    http::json,
+    leases::{HolderInfo, Mode, Name, WaiterInfo},
+    look_alike::escape,
+};
 
 use crate::{
     args::{HolderArgs, LeasesArgs},
@@ -65,7 +69,7 @@ pub(crate) async fn holder(args: HolderArgs) -> Result<(), CliError> {
     let report = client.inspect(name.as_str()).await?;
     client.close().await;
     if args.query.json {
-        return output::print_line(&crate::aliases::with_old_keys(json::name(&report)).to_string());
+        return output::print_line(&json::name(&report).to_string());
     }
     if report.holders.is_empty() {
         let first_set = report.waiters.first().and_then(|waiter| Some((&waiter.agent, waiter.set.as_ref()?)));

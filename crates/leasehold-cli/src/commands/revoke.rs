@@ -7,8 +7,13 @@ use std::{
 };
 
 use leasehold::{
-    AgentName, ChangeKind, Client, HolderInfo, Name, NameReport, RevokeError, Token, Watch, http,
+    Client, Token,
+    errors::RevokeError,
+    events::{ChangeKind, Watch},
+    http,
+    leases::{HolderInfo, Name, NameReport},
     look_alike::escape,
+    members::AgentName,
 };
 use serde_json::{Value, json};
 

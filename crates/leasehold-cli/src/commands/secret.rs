@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::{Args, ValueEnum, parser::ValueSource};
-use leasehold::{Role, Secret};
+use leasehold::security::{Role, Secret};
 
 use crate::{args::SecretFileArgs, connect, credentials, error::CliError, output};
 

@@ -9,12 +9,12 @@ use std::collections::BTreeSet;
 
 use chrono::Datelike as _;
 use leasehold::{
-    MemberStatus, ReadError, StatusReport,
     diagnostics::{Diagnostic, SettingNames},
+    errors::ReadError,
     http::json,
-    limits::TLS_EXPIRY_WARNING,
+    limits::tls::TLS_EXPIRY_WARNING,
     look_alike::escape,
-    members::Slowdown,
+    members::{MemberStatus, Slowdown, StatusReport},
 };
 use serde_json::{Value, json};
 

@@ -3,7 +3,12 @@
 use std::{convert::identity, io};
 
 use leasehold::{
-    AgentName, Change, ChangeKind, EndReason, Name, Token, Watch, http::json, look_alike::escape,
+    Token,
+    events::{Change, ChangeKind, EndReason, Watch},
+    http::json,
+    leases::Name,
+    look_alike::escape,
+    members::AgentName,
 };
 use rustix::process::Signal;
 
@@ -82,11 +87,8 @@ pub(crate) async fn watch(args: WatchArgs) -> Result<(), CliError> {
 async fn print_changes(watch: &mut Watch, json: bool) -> Result<(), CliError> {
     let colour = output::use_colour(&io::stdout());
     while let Some(change) = watch.next().await {
-        let lines = if json {
-            vec![crate::aliases::with_old_keys(json::change(&change)).to_string()]
-        } else {
-            change_lines(&change, colour)
-        };
+        let lines =
+            if json { vec![json::change(&change).to_string()] } else { change_lines(&change, colour) };
         for line in lines {
             // On another thread: a full pipe must not keep this task from handling signals.
             match runtime::run_blocking(move || output::try_print_line(&line)).await {

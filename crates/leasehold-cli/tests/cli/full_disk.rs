@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use leasehold::{Client, limits::METADATA_BYTES_MAX};
+use leasehold::{Client, limits::leases::METADATA_BYTES_MAX};
 use rustix::process::Signal;
 use tempfile::TempDir;
 

@@ -9,7 +9,6 @@
     reason = "a test observes other processes in real time, and fails by a panic"
 )]
 
-mod aliases;
 #[path = "../../../../tests/common/archive.rs"]
 mod archive;
 mod certs;

@@ -312,10 +312,12 @@ fn check_result(name: &str, stdout: &str, dir: &Path) {
     let file = |name: &str| fs::read_to_string(dir.join(name)).unwrap();
     match name {
         "secret" => {
-            assert!(file("secret").parse::<leasehold::Secret>().is_ok());
+            assert!(file("secret").parse::<leasehold::security::Secret>().is_ok());
             assert_eq!(fs::metadata(dir.join("secret")).unwrap().mode() & 0o777, 0o600);
         }
-        "ticket" => assert_eq!(stdout.parse::<leasehold::Ticket>().unwrap().name().as_str(), "billing"),
+        "ticket" => {
+            assert_eq!(stdout.parse::<leasehold::security::Ticket>().unwrap().name().as_str(), "billing")
+        }
         "init" => assert!(stdout.starts_with("formed the cluster "), "{stdout}"),
         "status" => assert!(stdout.contains("single"), "{stdout}"),
         "holder" => assert!(stdout.contains("\"orders\" is free"), "{stdout}"),

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use leasehold::{AcquireError, Client};
+use leasehold::{Client, errors::AcquireError};
 use rustix::process::Signal;
 
 use crate::harness::{Cluster, wait_for};

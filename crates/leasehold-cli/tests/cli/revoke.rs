@@ -2,7 +2,10 @@
 
 use std::fs;
 
-use leasehold::{Client, RaftLease, WriteLeaseProvider as _};
+use leasehold::{
+    Client,
+    write_leases::{RaftLease, WriteLeaseProvider as _},
+};
 use rustix::process::Signal;
 use serde_json::Value;
 

@@ -16,7 +16,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use leasehold::{Clock as _, SystemClock};
+use leasehold::time::{Clock as _, SystemClock};
 use rustix::{
     net::{
         AddressFamily, SendAncillaryBuffer, SendAncillaryMessage, SendFlags, send, sendmsg,

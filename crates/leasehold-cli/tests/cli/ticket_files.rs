@@ -2,7 +2,7 @@
 
 use std::{fs, time::Duration};
 
-use leasehold::{Role, Secret};
+use leasehold::security::{Role, Secret};
 
 use crate::{
     harness::{Process, free_addresses, leasehold, wait_for},

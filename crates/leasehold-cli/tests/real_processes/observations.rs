@@ -9,11 +9,13 @@ use std::{
 };
 
 use leasehold::{
-    ChangeKind, Mode, Name, Token,
+    Token,
     chaos::{
         check::{fence, l1, l2, l3, l4, l5, l6, l7, l8, l9, l10},
         history::{Call, CallResponse, FencedWrite, History, Tenure, WatchRecord},
     },
+    events::ChangeKind,
+    leases::{Mode, Name},
 };
 
 use crate::{
@@ -139,7 +141,7 @@ pub(crate) fn check(history: &History) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use leasehold::{Agent, InProcessNetwork, chaos::ApplyLog};
+    use leasehold::{Agent, chaos::ApplyLog, settings::InProcessNetwork};
 
     use super::*;
 

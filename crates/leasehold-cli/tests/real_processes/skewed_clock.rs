@@ -7,7 +7,11 @@ use std::{
     time::Duration,
 };
 
-use leasehold::{Agent, Clock, Moment, SystemClock, chaos::ApplyLog};
+use leasehold::{
+    Agent,
+    chaos::ApplyLog,
+    time::{Clock, Moment, SystemClock},
+};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 /// This environment variable makes the test program an agent. It has the name, the data directory, the apply_log, the

@@ -11,7 +11,10 @@ use std::{
     time::Duration,
 };
 
-use leasehold::{Change, ChangeKind, Client, Fence, Lease};
+use leasehold::{
+    Client, Fence, Lease,
+    events::{Change, ChangeKind},
+};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use rustix::time::{ClockId, clock_gettime};
 

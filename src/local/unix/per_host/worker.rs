@@ -118,7 +118,7 @@ async fn enter(agent: &AgentCommand) -> Result<(Connection, Welcome), PerHostErr
                     _ => {}
                 }
             } else if !started.as_mut().map_or(Ok(false), Process::is_running)? {
-                let program = agent.program.resolve().display();
+                let program = agent.program.display();
                 started = Some(
                     Process::start(agent)
                         .map_err(|error| failed(format!("can't start {program}: {error}")))?,
@@ -145,7 +145,7 @@ impl Process {
     fn start(agent: &AgentCommand) -> io::Result<Self> {
         let (errors, theirs) = StdUnixStream::pair()?;
         errors.set_nonblocking(true)?;
-        let mut command = Command::new(agent.program.resolve());
+        let mut command = Command::new(&agent.program);
         command.arg(HOST_AGENT_COMMAND).env_clear().envs(agent.environment.iter().cloned());
         // systemd would take its messages for those of the server.
         command.env_remove("NOTIFY_SOCKET");

@@ -90,11 +90,11 @@ fn parsing_any_sequence_of_marks_loses_nothing() {
 
 #[test]
 fn layers_add_causes_and_leave_one_remedy() {
-    let inner = Diagnostic::new("no leader answered").with_cause("a: no connection").or_remedy("start a");
-    let outer = Diagnostic::new("no lease").with_cause(&inner).or_remedy("try again");
+    let inner = Diagnostic::new("no leader answered").with_cause("a: no connection").or_help("start a");
+    let outer = Diagnostic::new("no lease").with_cause(&inner).or_help("try again");
     assert_eq!(outer.to_string(), "no lease | no leader answered | a: no connection; start a");
     assert_eq!(
-        outer.with_remedy("see the status").to_lines(),
+        outer.help("see the status").to_lines(),
         "no lease\n  no leader answered\n  a: no connection\nhelp: see the status"
     );
 }
@@ -158,15 +158,6 @@ fn names_and_paths_of_the_user_stay_as_they_are() {
         format!("{text}; set --ttl")
     );
     assert_eq!(with_variables(&text), text);
-}
-
-#[test]
-fn record_of_a_log_is_translated_in_its_quotes() {
-    let record = r#"{"message":"set AgentBuilder::ttl","name":"HttpClient::join"}"#;
-    assert_eq!(
-        SettingNames::Flags.translate_record(record),
-        r#"{"message":"set --ttl","name":"HttpClient::join"}"#
-    );
 }
 
 #[test]

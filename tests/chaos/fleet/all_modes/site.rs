@@ -3,7 +3,11 @@
 use std::{ops::Deref, pin::pin, time::Duration};
 
 use futures_util::future::{Either, join_all, select};
-use leasehold::{ClusterId, NodeId, chaos::NemesisOp, errors::InitError, members::ClusterHealth};
+use leasehold::{
+    chaos::NemesisOp,
+    errors::InitError,
+    members::{ClusterHealth, ClusterId, NodeId},
+};
 
 use super::Source;
 use crate::{

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use leasehold::{
-    ClusterId, MemberRole,
     chaos::{CopyMethod, DnsConditions, NemesisOp},
+    members::{ClusterId, MemberRole},
 };
 
 use super::{Source, histories::OTHER, site::Site};

@@ -4,8 +4,8 @@ use std::{pin::pin, time::Duration};
 
 use futures_util::future::select;
 use leasehold::{
-    ClusterId,
     chaos::{DnsConditions, InjectedBug, LinkConditions, NemesisOp},
+    members::ClusterId,
 };
 
 use super::{

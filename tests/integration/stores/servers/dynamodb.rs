@@ -17,7 +17,7 @@ use aws_sdk_dynamodb::{
         AttributeDefinition, AttributeValue, BillingMode, KeySchemaElement, KeyType, ScalarAttributeType,
     },
 };
-use leasehold::{Access, StoreLease, WriteLease, WriteLeaseProvider as _};
+use leasehold::write_leases::{Access, StoreLease, WriteLease, WriteLeaseProvider as _};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
     net::{TcpListener, TcpStream},

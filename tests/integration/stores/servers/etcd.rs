@@ -4,8 +4,10 @@ use std::{process::Command, time::Duration};
 
 use etcd_client::{Permission, PermissionType};
 use leasehold::{
-    Error, LeaseGuard, StoreError, StoreLease, WriteLeaseProvider as _,
+    Error,
     chaos::{FaultProxy, ProxyRule},
+    errors::StoreError,
+    write_leases::{LeaseGuard, StoreLease, WriteLeaseProvider as _},
 };
 
 use super::{

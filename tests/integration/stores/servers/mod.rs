@@ -51,9 +51,11 @@ use std::{
 };
 
 use leasehold::{
-    Access, Error, LeaseGuard, StoreError, StoreLease, WriteLeaseProvider as _,
+    Error,
     chaos::{FaultProxy, ProxyRule},
     conformance::Conformance,
+    errors::StoreError,
+    write_leases::{Access, LeaseGuard, StoreLease, WriteLeaseProvider as _},
 };
 use tokio::sync::{Mutex, MutexGuard};
 
@@ -239,7 +241,9 @@ async fn connections_with_tls_need_a_trusted_certificate() {
             continue;
         }
         let address = variable(system);
-        let leasehold::WriteLease::Store(lease) = connect(system, &address, "tls") else { unreachable!() };
+        let leasehold::write_leases::WriteLease::Store(lease) = connect(system, &address, "tls") else {
+            unreachable!()
+        };
         assert_refused(&lease, "invalid peer certificate").await;
         let folder = tempfile::tempdir().unwrap();
         let certificate = variable("CERTIFICATE");

@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use leasehold::{WriteLease, WriteLeaseProvider as _};
+use leasehold::write_leases::{WriteLease, WriteLeaseProvider as _};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
     net::{TcpListener, TcpStream, UdpSocket},
@@ -42,7 +42,9 @@ async fn child() {
     let lease = match connect(system, address, &name) {
         // Only this constructor has the library's own HTTP client.
         #[cfg(feature = "dynamodb")]
-        _ if system == "DYNAMODB" => leasehold::StoreLease::dynamodb("leases", &name).unwrap().ttl(TTL),
+        _ if system == "DYNAMODB" => {
+            leasehold::write_leases::StoreLease::dynamodb("leases", &name).unwrap().ttl(TTL)
+        }
         WriteLease::Store(lease) => lease.ttl(TTL),
         other => panic!("{other:?}"),
     };

@@ -2,7 +2,7 @@
 
 use std::{fs, os::unix::fs::MetadataExt as _, path::Path, process::Command, time::Duration};
 
-use leasehold::{StoreLease, WriteLeaseProvider as _};
+use leasehold::write_leases::{StoreLease, WriteLeaseProvider as _};
 use tokio::sync::MutexGuard;
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage, error::SqlState};
 

@@ -2,7 +2,7 @@
 
 use std::{net::TcpListener, time::Duration};
 
-use leasehold::{StoreLease, WriteLeaseProvider as _};
+use leasehold::write_leases::{StoreLease, WriteLeaseProvider as _};
 use tokio_postgres::Client;
 
 use super::{

@@ -2,7 +2,11 @@
 
 use std::{fs, process::Command};
 
-use leasehold::{Error, StoreError, StoreLease, WriteLeaseProvider as _};
+use leasehold::{
+    Error,
+    errors::StoreError,
+    write_leases::{StoreLease, WriteLeaseProvider as _},
+};
 
 use super::{
     acquire, assert_refused,

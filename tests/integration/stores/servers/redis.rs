@@ -2,7 +2,7 @@
 
 use std::{process::Command, time::Duration};
 
-use leasehold::{StoreLease, WriteLeaseProvider as _};
+use leasehold::write_leases::{StoreLease, WriteLeaseProvider as _};
 use redis::{FromRedisValue, RedisResult};
 
 use super::{

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use leasehold::{
-    Access, StoreLease, WriteLease, WriteLeaseProvider as _,
     chaos::{FaultProxy, ProxyRule},
+    write_leases::{Access, StoreLease, WriteLease, WriteLeaseProvider as _},
 };
 use zookeeper_client::{Acls, Client, CreateMode};
 

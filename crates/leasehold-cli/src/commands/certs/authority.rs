@@ -4,7 +4,7 @@ use std::{fmt, path::Path};
 
 use leasehold::{
     diagnostics::{Diagnose as _, Diagnostic},
-    limits::TLS_FILE_BYTES_MAX,
+    limits::tls::TLS_FILE_BYTES_MAX,
     text::pem_lines,
 };
 use rcgen::{CertificateParams, Issuer, KeyIdMethod, KeyPair, PublicKeyData, SignatureAlgorithm, SigningKey};
@@ -56,8 +56,9 @@ impl Authority {
         let key = AuthorityKey::parse(&key).map_err(|cause| unusable(&key_path, cause))?;
         let certificates = parse_certificates(&content);
         if certificates.is_empty() {
-            let cause =
-                leasehold::Certificate::read_pem("it", &content).err().map(|error| error.diagnostic());
+            let cause = leasehold::security::Certificate::read_pem("it", &content)
+                .err()
+                .map(|error| error.diagnostic());
             return Err(unusable(
                 &cert_path,
                 cause.unwrap_or_else(|| Diagnostic::of("its certificate is malformed")),

@@ -5,8 +5,8 @@ use std::{fmt, path::PathBuf, str::FromStr, time::Duration};
 
 use clap::{Args, Subcommand, ValueEnum};
 use leasehold::{
-    Clock as _, SystemClock,
     chaos::{Failure, FaultPlan, Report, Seeds, Summary, shrink, timeline, workload},
+    time::{Clock as _, SystemClock},
 };
 
 use crate::{

@@ -4,8 +4,11 @@ use std::collections::BTreeMap;
 
 use futures_util::future::try_join_all;
 use leasehold::{
-    Client, HolderInfo, LockDelayInfo, Mode, Name, NodeId, ReadError, WaiterInfo, leases::SetInfo,
+    Client,
+    errors::ReadError,
+    leases::{HolderInfo, LockDelayInfo, Mode, Name, SetInfo, WaiterInfo},
     limits::leases::PAGE_MAX,
+    members::NodeId,
 };
 
 use super::{
@@ -115,28 +118,12 @@ pub(crate) async fn read_waiters(client: &Client, prefix: &str) -> Result<Vec<Wa
     let mut rows: Vec<(Name, WaiterInfo)> = Vec::new();
     loop {
         let after = rows.last().map(|(name, info)| (name, info.queued_at));
-        let (page, has_more) = match client.waiters(prefix, after, PAGE_MAX).await {
-            Err(ReadError::Refused { .. }) => return inspect_waiters(client, prefix).await,
-            page => page?,
-        };
+        let (page, has_more) = client.waiters(prefix, after, PAGE_MAX).await?;
         rows.extend(page);
         if !has_more {
             return Ok(rows.into_iter().map(|(name, info)| waiter(&name, info)).collect());
         }
     }
-}
-
-/// An agent of release 0.1.0 can't list waiters, but its leases count them.
-async fn inspect_waiters(client: &Client, prefix: &str) -> Result<Vec<Waiter>, ReadError> {
-    let mut holders = read_holders(client, prefix).await?;
-    holders.retain(|holder| holder.info.waiters > 0);
-    holders.dedup_by(|a, b| a.extent == b.extent);
-    let mut waiters = Vec::new();
-    for holder in holders {
-        let report = client.inspect(&holder.extent.name).await?;
-        waiters.extend(report.waiters.into_iter().map(|info| waiter(&report.name, info)));
-    }
-    Ok(waiters)
 }
 
 /// One row for each party and file, in the order of the paths. It has the spelling that the party uses.

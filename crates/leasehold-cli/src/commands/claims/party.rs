@@ -1,6 +1,6 @@
 //! [`Party`]: the caller behind a lease or a waiter, and the [`Note`] in which others find it.
 
-use leasehold::NodeId;
+use leasehold::members::NodeId;
 use serde::{Deserialize, Serialize};
 
 /// Begins the last line of the metadata, if there is more to say than the purpose.

@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use leasehold::Name;
+use leasehold::leases::Name;
 
 use super::{
     checkout::{self, Checkout, repository},
@@ -154,7 +154,6 @@ impl Project {
             other_key: None,
             extents: Vec::new(),
             exists: real.exists(),
-            plain_name: None,
         };
         for extent in std::iter::once(path).chain(&link).flat_map(|path| [extent(&fold(path)), extent(path)])
         {

@@ -3,7 +3,7 @@
 //! As the name of a lease, such a text would protect nothing. So it leads to the file or folder that it means, or is refused
 //! with advice. A file that exists under exactly that text always wins.
 
-use leasehold::Name;
+use leasehold::leases::Name;
 use percent_encoding::percent_decode_str;
 
 use super::{
@@ -64,7 +64,6 @@ impl Project {
         let plain_name = format!("{}{written}", self.prefix());
         if is_plain_name(written) && Name::new(&plain_name).is_ok() {
             target.add(Extent::plain(&plain_name));
-            target.plain_name = (meant == path).then_some(plain_name);
         }
         Ok(Some(target))
     }
@@ -85,15 +84,7 @@ impl Project {
         Name::new(&key.name).map_err(|error| format!("can't be claimed: {error}."))?;
         let extents = vec![key.clone()];
         // It counts as existing, because it can't be a new file or folder.
-        Ok(Target {
-            written: written.to_owned(),
-            path,
-            key,
-            other_key: None,
-            extents,
-            exists: true,
-            plain_name: None,
-        })
+        Ok(Target { written: written.to_owned(), path, key, other_key: None, extents, exists: true })
     }
 
     /// Replaces a URL, a home directory and backslashes.

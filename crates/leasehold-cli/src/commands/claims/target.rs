@@ -21,8 +21,6 @@ pub(crate) struct Target {
     /// All that a claim takes, in this order. Usually the key is first.
     pub(crate) extents: Vec<Extent>,
     pub(crate) exists: bool,
-    /// The name that release 0.1.0 takes, if it means the same there.
-    pub(crate) plain_name: Option<String>,
 }
 
 impl Target {

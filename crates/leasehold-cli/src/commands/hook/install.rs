@@ -39,9 +39,6 @@ const SERVER_KEYS: [&str; 2] = ["mcpServers", "leasehold"];
 const REFUSE_ON_FAILURE: &str = " || exit $(($? == 1 ? 1 : 2))";
 /// Ends the other commands. The exit code 2 would make a subagent go on.
 const WARN_ON_FAILURE: &str = " || exit 1";
-/// What release 0.1.1 has written before a tool.
-const OLD_REFUSE_ON_FAILURE: &str = " || exit 2";
-const OLD_MATCHER: &str = "^(Edit|MultiEdit|Write|NotebookEdit|mcp__leasehold__.*)$";
 
 pub(super) fn install(args: &HookArgs, agent: CodingAgent) -> Result<(), CliError> {
     let layout = match agent {
@@ -286,25 +283,13 @@ impl Settings {
             return self.add(&["hooks", event], &json!([group]));
         };
 
-        let (old_group, old) = (&groups[group], &groups[group]["hooks"][hook]);
+        let old = &groups[group]["hooks"][hook];
         let (group, hook) = (group.to_string(), hook.to_string());
         let key = |name| ["hooks", event, &group, "hooks", &hook, name];
         // The program stays the same as the server's, even if this one is in another place.
-        let command = old["command"].as_str().unwrap_or_default();
-        let old_call = command.strip_suffix(end).or_else(|| command.strip_suffix(OLD_REFUSE_ON_FAILURE));
-        let Some(old_call) = old_call.filter(|old_call| flags_of(old_call) == flags_of(call)) else {
+        let old_call = old["command"].as_str().and_then(|command| command.strip_suffix(end));
+        if old_call.is_none_or(|old_call| flags_of(old_call) != flags_of(call)) {
             return Err(self.conflict("hook"));
-        };
-        if !command.ends_with(end) {
-            self.change(json_text::replace(&self.text, &key("command"), &format!("{old_call}{end}").into()))?;
-        }
-        // The user's own hooks in the group must not get other tools.
-        if old_group["matcher"] == OLD_MATCHER && old_group["hooks"][1].is_null() {
-            self.change(json_text::replace(
-                &self.text,
-                &["hooks", event, &group, "matcher"],
-                &matcher.into(),
-            ))?;
         }
         match timeout {
             Some(timeout) if old.get("timeout").is_none() => self.add(&key("timeout"), &timeout.into()),

@@ -1,4 +1,4 @@
-//! Adds or replaces a value in the text of a JSON file. The order of its keys and its layout stay as they are.
+//! Adds a value to the text of a JSON file. The order of its keys and its layout stay as they are.
 
 use std::collections::BTreeMap;
 
@@ -22,16 +22,6 @@ pub(super) fn add(text: &str, keys: &[&str], value: &Value) -> Result<String, St
         }
         None => Err(format!("{:?} has a value of another type", keys.join("."))),
     }
-}
-
-/// Replaces the value under these nested keys.
-pub(super) fn replace(text: &str, keys: &[&str], value: &Value) -> Result<String, String> {
-    let all: &RawValue = serde_json::from_str(text).map_err(|error| error.to_string())?;
-    let old = keys
-        .iter()
-        .try_fold(all, |container, key| member(container, key)?.ok_or(format!("{key:?} is missing")))?;
-    let start = start_of(old, text);
-    Ok(format!("{}{value}{}", &text[..start], &text[start + old.get().len()..]))
 }
 
 /// The member of an object. A number as the key can also mean an item of an array.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold::{AcquireError, Client};
+use leasehold::{Client, errors::AcquireError};
 
 use super::{
     exchange::ExchangeError,
@@ -178,9 +178,6 @@ impl Session {
             Err(ExchangeError::Taken(obstacles)) => Err(format!(
                 "{obstacles} You still have {own}. To wait for {wanted}, release {own} first; or claim single files."
             )),
-            Err(ExchangeError::Failed(AcquireError::Refused { .. })) if request.plain_name().is_some() => {
-                return None;
-            }
             Err(ExchangeError::Failed(error)) => Err(describe_failure(&error, request)),
             Err(ExchangeError::Other(text)) => Err(text),
         })
@@ -258,7 +255,7 @@ impl Session {
         let limit = if claim.is_shared { " to read: no agent may change it" } else { "" };
         let names = quote_all(&claim.targets);
         let granted = format!("{names} {verb} yours{limit}. Release {pronoun} as soon as you have finished.");
-        let remark = claim.warning.clone().or_else(|| describe_missing(&claim.targets));
+        let remark = describe_missing(&claim.targets);
         self.state().held.push(claim);
         remark.map_or_else(|| granted.clone(), |remark| format!("{granted} {remark}"))
     }

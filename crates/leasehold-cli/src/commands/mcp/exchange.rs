@@ -5,7 +5,7 @@
 
 use std::{pin::pin, time::Duration};
 
-use leasehold::{AcquireError, Client};
+use leasehold::{Client, errors::AcquireError};
 
 use super::{
     request::Request,

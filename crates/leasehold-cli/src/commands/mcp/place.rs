@@ -1,6 +1,6 @@
 //! [`Place`]: a request in the queue. It has a task of its own, so that it can outlive the call that made it.
 
-use leasehold::{AcquireError, Client};
+use leasehold::{Client, errors::AcquireError};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::{request::Request, state::Claim};

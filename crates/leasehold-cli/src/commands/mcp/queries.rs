@@ -2,7 +2,11 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use leasehold::{Client, HolderInfo, Name, ReadError, Token, http::json};
+use leasehold::{
+    Client, Token,
+    http::json,
+    leases::{HolderInfo, Name},
+};
 use serde_json::Value;
 
 use super::session::{Answer, Session};
@@ -36,14 +40,7 @@ impl Session {
         let as_folder =
             |extent: &Extent| Extent { is_subtree: extent.is_subtree || !target.exists, ..extent.clone() };
         let extents: Vec<Extent> = target.extents.iter().map(as_folder).collect();
-        let overlaps = match (Overlaps::read(client, &extents).await, &target.plain_name) {
-            // Permissions may allow only this name. Then no agent with these permissions has another one.
-            (Err(ReadError::Refused { .. }), Some(name)) => {
-                Overlaps::read(client, &[Extent::plain(name)]).await
-            }
-            (overlaps, _) => overlaps,
-        };
-        let overlaps = overlaps.map_err(describe_error)?;
+        let overlaps = Overlaps::read(client, &extents).await.map_err(describe_error)?;
         let mut sentences = describe_claims(&self.project, &targets, &overlaps.holders, Some(&own));
         sentences.extend(self.describe_lock_delays(&overlaps));
         sentences.extend(self.describe_unusable(&own, &overlaps.holders));

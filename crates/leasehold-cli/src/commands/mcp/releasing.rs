@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leasehold::{Lease, TransferError};
+use leasehold::{Lease, errors::TransferError};
 
 use super::{
     exchange::ExchangeError,

@@ -6,7 +6,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use leasehold::{AcquireError, Client, Lease, LeaseRequest, Mode, diagnostics::SettingNames};
+use leasehold::{
+    Client, Lease,
+    errors::AcquireError,
+    leases::{LeaseRequest, Mode},
+};
 use tokio::sync::Notify;
 
 use super::state::Claim;
@@ -42,34 +46,12 @@ impl Request {
             && includes(other, self)
     }
 
-    /// The name that release 0.1.0 would take for this request, if that is less than it takes now.
-    pub(super) fn plain_name(&self) -> Option<&str> {
-        let [target] = &self.targets[..] else { return None };
-        target.plain_name.as_deref().filter(|name| target.extents != [Extent::plain(*name)])
-    }
-
     pub(super) async fn acquire(&self, client: &Client, wait: bool) -> Result<Claim, AcquireError> {
-        let acquired = match &self.targets[..] {
+        match &self.targets[..] {
             [file] if !file.is_folder() => self.acquire_file(client, file, Vec::new(), wait).await,
             _ if self.is_any => self.acquire_any(client, wait).await,
             _ => self.acquire_set(client, wait).await,
-        };
-        // A call that worked with release 0.1.0 must work with its cluster, and with its permissions.
-        let (Err(AcquireError::Refused { detail, .. }), Some(name)) = (&acquired, self.plain_name()) else {
-            return acquired;
-        };
-        let lease = self.send(client, client.lease(name), wait).await?;
-        let mut target = self.targets[0].clone();
-        target.path.clone_from(&target.written);
-        target.key.is_subtree = false;
-        target.other_key = None;
-        target.extents = vec![Extent::plain(name)];
-        let detail = SettingNames::Flags.translate(detail);
-        let warning = format!(
-            "Warning: this claim covers only that exact name: no other spelling of it, and no file in a folder. Claim \
-             each file that you change. The cluster refused more: {detail}."
-        );
-        Ok(Claim { warning: Some(warning), ..self.claim(vec![target], vec![lease]) })
+        }
     }
 
     /// Acquires all targets with one lease.
@@ -154,7 +136,7 @@ impl Request {
     fn claim(&self, targets: Vec<Target>, leases: Vec<Lease>) -> Claim {
         let (caller, purpose) = (self.note.caller.clone(), self.note.purpose.clone());
         let leases = leases.into_iter().map(Arc::new).collect();
-        Claim { caller, purpose, is_shared: self.is_shared, targets, leases, warning: None }
+        Claim { caller, purpose, is_shared: self.is_shared, targets, leases }
     }
 }
 

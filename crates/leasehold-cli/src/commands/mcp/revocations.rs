@@ -3,7 +3,11 @@
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
-use leasehold::{ChangeKind, Client, Lease, LossReason, RenewError};
+use leasehold::{
+    Client, Lease,
+    errors::{LossReason, RenewError},
+    events::ChangeKind,
+};
 
 use super::{session::Session, state::Claim};
 use crate::{

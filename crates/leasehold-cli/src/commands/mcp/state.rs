@@ -4,7 +4,11 @@
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
-use leasehold::{Clock as _, Lease, LeaseLost, Moment, SystemClock};
+use leasehold::{
+    Lease,
+    errors::LeaseLost,
+    time::{Clock as _, Moment, SystemClock},
+};
 use tokio_util::sync::CancellationToken;
 
 use super::place::Place;
@@ -27,8 +31,6 @@ pub(super) struct Claim {
     pub(super) targets: Vec<Target>,
     /// One set, or a plain lease for each name of one file, in the order in which they were acquired.
     pub(super) leases: Vec<Arc<Lease>>,
-    /// Why the claim protects less than usual.
-    pub(super) warning: Option<String>,
 }
 
 impl Claim {

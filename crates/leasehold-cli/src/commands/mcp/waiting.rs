@@ -2,7 +2,11 @@
 
 use std::time::Duration;
 
-use leasehold::{AcquireError, Client, Clock as _, SystemClock};
+use leasehold::{
+    Client,
+    errors::AcquireError,
+    time::{Clock as _, SystemClock},
+};
 use rmcp::{
     Peer, RoleServer,
     model::{ProgressNotificationParam, ProgressToken},

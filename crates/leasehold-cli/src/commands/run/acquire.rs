@@ -3,8 +3,10 @@
 use std::{convert::identity, future::pending, sync::Arc, time::Duration};
 
 use leasehold::{
-    AcquireError, Client, Lease, LeaseRequest, Mode, RunInfo,
+    Client, Lease,
     diagnostics::{Diagnose as _, Diagnostic, find_other_total},
+    errors::AcquireError,
+    leases::{LeaseRequest, Mode, RunInfo},
 };
 use tokio::sync::Notify;
 

@@ -47,7 +47,7 @@ use std::{
     time::Duration,
 };
 
-use leasehold::{Clock as _, Moment, SystemClock};
+use leasehold::time::{Clock as _, Moment, SystemClock};
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait};
 use tokio::{
     io::{AsyncBufReadExt as _, BufReader, Lines},

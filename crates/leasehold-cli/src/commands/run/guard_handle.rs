@@ -11,7 +11,11 @@ use std::{
     time::Duration,
 };
 
-use leasehold::{Clock as _, Lease, Moment, Name, SystemClock};
+use leasehold::{
+    Lease,
+    leases::Name,
+    time::{Clock as _, Moment, SystemClock},
+};
 use rustix::process::Signal;
 use tokio::{
     io::{AsyncBufReadExt as _, BufReader, Lines},

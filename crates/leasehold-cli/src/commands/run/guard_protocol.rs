@@ -11,7 +11,7 @@ use std::{
     str::FromStr,
 };
 
-use leasehold::Moment;
+use leasehold::time::Moment;
 use rustix::{
     io::{FdFlags, fcntl_setfd},
     net::{

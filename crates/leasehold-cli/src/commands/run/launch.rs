@@ -2,7 +2,7 @@
 
 use std::{ffi::OsString, io, os::fd::OwnedFd, process::Command, time::Duration};
 
-use leasehold::Moment;
+use leasehold::time::Moment;
 use rustix::{io::Errno, process::Pid};
 
 use super::{

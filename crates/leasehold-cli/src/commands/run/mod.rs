@@ -72,7 +72,7 @@ use std::{
     time::Duration,
 };
 
-use leasehold::{AcquireError, Client, Lease, Released, diagnostics::Diagnostic};
+use leasehold::{Client, Lease, diagnostics::Diagnostic, errors::AcquireError, leases::Released};
 use rustix::process::{Signal, geteuid};
 
 use self::{

@@ -7,7 +7,11 @@
 use std::{future::pending, sync::Arc, time::Duration};
 
 use leasehold::{
-    AgentName, Client, HolderInfo, Mode, Name, NameReport, ReadError, WaiterInfo, diagnostics::Diagnostic,
+    Client,
+    diagnostics::Diagnostic,
+    errors::ReadError,
+    leases::{HolderInfo, Mode, Name, NameReport, WaiterInfo},
+    members::AgentName,
 };
 use tokio::sync::Notify;
 

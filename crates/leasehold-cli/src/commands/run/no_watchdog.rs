@@ -2,7 +2,7 @@
 
 use std::{io, process::Command, time::Duration};
 
-use leasehold::Moment;
+use leasehold::time::Moment;
 
 pub(super) enum Watchdog {}
 

@@ -52,7 +52,7 @@ use std::{
     time::Duration,
 };
 
-use leasehold::{Clock as _, SystemClock};
+use leasehold::time::{Clock as _, SystemClock};
 use rustix::{
     io::Errno,
     process::{

@@ -8,7 +8,12 @@ use std::{
     time::Duration,
 };
 
-use leasehold::{Client, HolderInfo, Mode, Name, ReadError, diagnostics::find_other_total};
+use leasehold::{
+    Client,
+    diagnostics::find_other_total,
+    errors::ReadError,
+    leases::{HolderInfo, Mode, Name},
+};
 
 use super::{
     reporter::{QueueReport, Reporter},

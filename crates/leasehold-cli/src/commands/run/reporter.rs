@@ -9,9 +9,10 @@ use std::{
 };
 
 use leasehold::{
-    Client, HolderInfo, Lease, Mode, Name, RunInfo,
+    Client, Lease,
     diagnostics::{Diagnose, Diagnostic},
     http,
+    leases::{HolderInfo, Mode, Name, RunInfo},
 };
 use serde_json::{Value, json};
 

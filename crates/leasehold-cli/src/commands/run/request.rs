@@ -2,7 +2,11 @@
 
 use std::{collections::BTreeSet, fmt};
 
-use leasehold::{Client, LeaseRequest, Mode, Name, diagnostics::Diagnostic};
+use leasehold::{
+    Client,
+    diagnostics::Diagnostic,
+    leases::{LeaseRequest, Mode, Name},
+};
 
 use crate::{args::RunArgs, error::CliError};
 
@@ -127,7 +131,7 @@ pub(super) fn mode(args: &RunArgs) -> Mode {
     }
 }
 
-fn distinct<'a>(texts: impl Iterator<Item = &'a str>) -> Result<Vec<Name>, leasehold::NameError> {
+fn distinct<'a>(texts: impl Iterator<Item = &'a str>) -> Result<Vec<Name>, leasehold::errors::NameError> {
     let mut seen = BTreeSet::new();
     texts.filter(|text| seen.insert(*text)).map(Name::new).collect()
 }

@@ -8,7 +8,7 @@
 
 use std::{convert::Infallible, future::pending};
 
-use leasehold::{ChangeKind, Client, Lease};
+use leasehold::{Client, Lease, events::ChangeKind};
 
 /// Renews the lease when the cluster reports its revocation, so that [`Lease::lost`] resolves. Never resolves itself.
 pub(super) async fn renew_on_revocation(client: &Client, lease: &Lease) -> Infallible {

@@ -6,7 +6,11 @@
 use std::time::Duration;
 
 use chrono::{DateTime, Utc};
-use leasehold::{Client, Name, PastEventKind, RunInfo};
+use leasehold::{
+    Client,
+    events::PastEventKind,
+    leases::{Name, RunInfo},
+};
 
 use super::time_limit::TimeLimit;
 use crate::runtime;

@@ -2,7 +2,11 @@
 
 use std::{future::pending, pin::pin, time::Duration};
 
-use leasehold::{Client, Clock as _, Lease, LeaseLost, LossReason, Moment, SystemClock};
+use leasehold::{
+    Client, Lease,
+    errors::{LeaseLost, LossReason},
+    time::{Clock as _, Moment, SystemClock},
+};
 use rustix::process::{Signal, getpid, kill_process};
 
 use super::{

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use leasehold::{Clock as _, Moment, SystemClock};
+use leasehold::time::{Clock as _, Moment, SystemClock};
 
 use crate::{args::RunArgs, runtime};
 

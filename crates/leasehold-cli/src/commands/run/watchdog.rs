@@ -35,7 +35,7 @@ use std::{
     time::Duration,
 };
 
-use leasehold::{Clock as _, Moment, SystemClock};
+use leasehold::time::{Clock as _, Moment, SystemClock};
 use nix::{
     errno::Errno,
     libc,

@@ -7,7 +7,7 @@ use std::{
 };
 
 use futures_util::future::join_all;
-use leasehold::MemberStatus;
+use leasehold::members::MemberStatus;
 
 use super::survey::StatusResult;
 use crate::runtime;

@@ -2,7 +2,11 @@
 
 use std::time::Duration;
 
-use leasehold::{MemberStatus, diagnostics::SettingNames, look_alike::escape, members::ClusterHealth};
+use leasehold::{
+    diagnostics::SettingNames,
+    look_alike::escape,
+    members::{ClusterHealth, MemberStatus},
+};
 
 use super::survey::{Survey, has_quorum, statuses};
 use crate::output::{self, counted};

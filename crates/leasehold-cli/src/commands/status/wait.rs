@@ -4,10 +4,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use leasehold::{
-    Client, Clock as _, NodeId, ReadError, SystemClock,
+    Client,
     diagnostics::{Diagnose as _, Diagnostic},
+    errors::ReadError,
     look_alike::escape,
-    members::ClusterHealth,
+    members::{ClusterHealth, NodeId},
+    time::{Clock as _, SystemClock},
 };
 
 use super::{
@@ -126,41 +128,31 @@ async fn check_member(client: &Client, survey: &Survey, address: &str) -> Result
 
 #[cfg(test)]
 pub(super) mod tests {
-    use leasehold::{AgentName, ClusterId, MemberRole, MemberStatus, StatusReport, Timing};
+    use leasehold::{
+        members::{ClusterId, MemberRole, StatusReport},
+        settings::Timing,
+    };
+    use serde_json::json;
 
     use super::*;
     use crate::commands::status::survey::Answer;
 
     /// Node 1 and node 2 vote, and node 3 is a learner.
     pub(crate) fn status(node: u64, has_quorum: bool) -> StatusReport {
-        let member = |node: u64| MemberStatus {
-            node: NodeId::from_bits(node),
-            agent: format!("agent-{node}"),
-            address: format!("host-{node}:7100"),
-            voter: node < 3,
+        let member = |node: u64| {
+            json!({
+                "node": NodeId::from_bits(node), "agent": format!("agent-{node}"),
+                "address": format!("host-{node}:7100"), "voter": node < 3,
+            })
         };
-        StatusReport {
-            agent: AgentName::new(member(node).agent).unwrap(),
-            node: member(node).node,
-            cluster: ClusterId::from_bits(1),
-            address: member(node).address,
-            version: String::new(),
-            role: MemberRole::Follower,
-            term: 1,
-            leader: None,
-            applied: 1,
-            members: (1..=3).map(member).collect(),
-            leases: 0,
-            waiters: 0,
-            memory_used: 0,
-            memory_budget: 0,
-            durable: true,
-            timing: Timing::default(),
-            stopped: None,
-            format_version: 5,
-            has_quorum,
-            behind: 0,
-        }
+        let own = member(node);
+        let status = json!({
+            "agent": own["agent"], "node": own["node"], "address": own["address"], "members": ([1, 2, 3].map(member)),
+            "cluster": ClusterId::from_bits(1), "role": MemberRole::Follower, "term": 1, "leader": null, "has_quorum": has_quorum,
+            "applied": 1, "behind": 0, "leases": 0, "waiters": 0, "memory_used": 0, "memory_budget": 0,
+            "version": "", "format_version": 5, "durable": true, "timing": Timing::default(), "stopped": null,
+        });
+        serde_json::from_value(status).unwrap()
     }
 
     fn survey_with_one_row_without_quorum(node: u64) -> Survey {

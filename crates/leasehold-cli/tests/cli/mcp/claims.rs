@@ -240,9 +240,8 @@ fn tools_have_annotations_and_an_unknown_one_is_an_error_of_the_protocol() {
     assert_eq!((&error["code"], &error["message"]), (&json!(-32602), &json!("Unknown tool: lock")));
 }
 
-/// A cluster that doesn't know sets refuses in the same way.
 #[test]
-fn call_of_the_first_release_works_with_a_warning_if_the_cluster_refuses_more() {
+fn claim_fails_if_the_permissions_allow_only_a_part_of_it() {
     let dir = tempfile::tempdir().unwrap();
     create_checkout(dir.path());
     fs::write(dir.path().join("permissions.toml"), "[client.ada]\nacquire = [\"README.md\", \"docs\"]\n")
@@ -271,9 +270,7 @@ fn call_of_the_first_release_works_with_a_warning_if_the_cluster_refuses_more() 
 
     let mut ada = Server::start(leasehold(&["mcp"]).current_dir(dir.path()).env("LEASEHOLD_TICKET", ticket));
     for name in ["README.md", "docs"] {
-        ada.on("claim", name).succeeds("covers only that exact name");
-        ada.on("holder", name).succeeds("claimed by you");
-        ada.on("release", name).succeeds("is released");
+        ada.on("claim", name).fails("permi");
     }
     ada.on("claim", "docs/**").fails("Claim one file at a time");
 }

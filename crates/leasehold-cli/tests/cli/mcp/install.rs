@@ -129,7 +129,7 @@ fn hook_with_other_quotes_is_the_same_hook() {
 }
 
 #[test]
-fn hooks_of_an_earlier_release_are_updated_and_keep_their_prefix() {
+fn installed_hooks_keep_their_prefix_and_their_program() {
     let laptop = Laptop::new();
     laptop.install(&["--local", "--prefix", "app/"]).assert(0, &[]);
     let new = laptop.json(".claude/settings.json");
@@ -137,10 +137,6 @@ fn hooks_of_an_earlier_release_are_updated_and_keep_their_prefix() {
     let mut old = new.clone();
     let end = old["hooks"]["SessionEnd"][0]["hooks"][0].as_object_mut().unwrap();
     end.remove("timeout");
-    let command = end["command"].as_str().unwrap().replace("exit 1", "exit 2");
-    old["hooks"]["PreToolUse"][0]["hooks"][0]["command"] = command.into();
-    old["hooks"]["PreToolUse"][0]["matcher"] =
-        "^(Edit|MultiEdit|Write|NotebookEdit|mcp__leasehold__.*)$".into();
     fs::write(laptop.root().join(".claude/settings.json"), format!("{old:#}")).unwrap();
     laptop.install(&["--local"]).assert(0, &[]);
     assert_eq!(laptop.json(".claude/settings.json"), new);

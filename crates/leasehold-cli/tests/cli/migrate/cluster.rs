@@ -4,7 +4,12 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
-use leasehold::{AcquireError, Agent, InProcessNetwork, Timing, http::json};
+use leasehold::{
+    Agent,
+    errors::AcquireError,
+    http::json,
+    settings::{InProcessNetwork, Timing},
+};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 

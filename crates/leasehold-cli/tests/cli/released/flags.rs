@@ -178,7 +178,10 @@ fn command_of_run_gets_its_lease_in_variables() {
     let output = agent.output(&["run", "orders", "--", "sh", "-c", script]);
     let words: Vec<&str> = output.stdout.split_whitespace().collect();
     let ["orders", token, lease_id] = words[..] else { panic!("{output:?}") };
-    assert!(token.parse::<u64>().is_ok() && lease_id.parse::<leasehold::LeaseId>().is_ok(), "{output:?}");
+    assert!(
+        token.parse::<u64>().is_ok() && lease_id.parse::<leasehold::leases::LeaseId>().is_ok(),
+        "{output:?}"
+    );
 
     let script = r#"echo "$LEASEHOLD_NAMES|$LEASEHOLD_SUBTREES|${LEASEHOLD_PROGRAM_ID:+program}""#;
     let output = agent.output(&["run", "a", "b", "--subtree", "src", "--", "sh", "-c", script]);

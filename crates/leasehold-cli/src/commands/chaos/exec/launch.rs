@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use leasehold::{Secret, Timing, environment::values::parse_duration};
+use leasehold::{environment::values::parse_duration, security::Secret, settings::Timing};
 
 use crate::{
     commands::chaos::harness::{

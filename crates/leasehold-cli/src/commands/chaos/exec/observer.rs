@@ -6,7 +6,12 @@ use std::{
     time::Duration,
 };
 
-use leasehold::{Change, ChangeKind, Client, EndReason, MemberRole, StatusReport, Ticket};
+use leasehold::{
+    Client,
+    events::{Change, ChangeKind, EndReason},
+    members::{MemberRole, StatusReport},
+    security::Ticket,
+};
 
 use super::{launch::agent_address, record::Record, tenures::End};
 use crate::runtime::{self, select2};

@@ -136,7 +136,12 @@ impl<'a> Trial<'a> {
             move |host, role| sinks[&source(host, role)].attach(fleet.replica_command(host, role)?)
         };
         let record = SharedRecord::new(Record::new(replicas));
-        let ticket = fleet.secret.ticket("chaos-exec", leasehold::Role::Reader, None::<String>, 4 * SPAN_MAX);
+        let ticket = fleet.secret.ticket(
+            "chaos-exec",
+            leasehold::security::Role::Reader,
+            None::<String>,
+            4 * SPAN_MAX,
+        );
         let ticket = ticket.map_err(CliError::new)?;
         (0..replicas)
             .for_each(|host| runtime::spawn(observer::observe(host, ticket.clone(), record.clone())));

@@ -26,7 +26,7 @@ mod token_requests;
 
 use std::{fmt, io, time::Duration};
 
-use leasehold::{Clock as _, SystemClock};
+use leasehold::time::{Clock as _, SystemClock};
 
 /// The variable that marks a process in the namespaces of `leasehold __isolate`.
 pub(crate) const ISOLATED: &str = "_LEASEHOLD_ISOLATED";

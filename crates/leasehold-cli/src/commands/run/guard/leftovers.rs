@@ -11,7 +11,7 @@
 
 use std::{path::Path, time::Duration};
 
-use leasehold::{Clock as _, SystemClock};
+use leasehold::time::{Clock as _, SystemClock};
 use rustix::process::{Pid, Signal};
 
 use super::{EXIT_CHECK_INTERVAL, FromGuard, Guard, ProcessGroup, ProcessTree, Reason};

@@ -86,12 +86,12 @@ fn other_machine_frees_nothing_and_the_successor_does() {
 fn restarted_voter_is_ready_before_an_election_timeout() {
     let run = Sim::builder().agents(AGENTS).run(async |sim| {
         let follower = (find_leader(&sim).await + 1) % AGENTS;
-        sim.ready(follower).await;
+        drop(sim.ready(follower).await);
         sim.nemesis(NemesisOp::Crash(follower));
 
         let began = sim.now();
         sim.nemesis(NemesisOp::Restart(follower));
-        sim.ready(follower).await;
+        drop(sim.ready(follower).await);
         sim.now() - began
     });
     let took = run.unwrap().value;

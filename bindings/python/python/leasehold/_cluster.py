@@ -188,9 +188,9 @@ class Cluster:
           children have ended. All work under it must be in these processes, or be fenced: a subprocess or a statement
           in a database server could overlap with the next holder.
         - `yield_to`: `True` lets any waiter set `Lease.recalled`. A function lets only the waiters do so for which it
-          returns true, as in `lambda waiter: waiter.metadata == b"main"`; the release then hands the lease to that
-          waiter's agent or client. The function is called once for each waiter, in a thread of its own. An exception
-          is logged, and counts as false.
+          returns true, as in `lambda waiter: site != "main" and waiter.metadata == b"main"`; the release then hands the
+          lease to that waiter's agent or client. Accept only better waiters: equals would take turns for ever. The
+          function is called once for each waiter, in a thread of its own. An exception is logged, and counts as false.
         - `yield_after`: for how many seconds after the grant no waiter recalls the lease.
 
         A recall by a waiter is only a request: the lease stays valid, and no task is cancelled. Close the database, and

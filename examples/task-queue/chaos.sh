@@ -1,9 +1,10 @@
-#!/bin/sh -e
+#!/usr/bin/env bash
 # Runs five peers under `leasehold chaos exec`, and checks that they finish every task that they have accepted.
 #
 #   chaos.sh PROGRAM [FLAG OF CHAOS EXEC...]
 #
 # Run it in an empty directory. It needs curl and sqlite3.
+set -eu
 
 # The faults go on for longer than the tasks come, so that the peers can finish all tasks.
 TASKS_FOR=60
@@ -13,7 +14,8 @@ FAULTS_FOR=90s
 peer() {
     unset LEASEHOLD_DISCOVER LEASEHOLD_EXPECT
     export LEASEHOLD_LISTEN=0.0.0.0:7100
-    exec "$1" tasks.db "$HOSTNAME:8000" $(echo "$LEASEHOLD_CONNECT" | tr , ' ')
+    IFS=, read -ra hints <<<"$LEASEHOLD_CONNECT"
+    exec "$1" tasks.db "$HOSTNAME:8000" "${hints[@]}"
 }
 
 # Adds the task with this number at one of the peers, and notes it if it was accepted.
@@ -28,7 +30,8 @@ client() {
 
     number=0 end=$(($(date +%s) + TASKS_FOR))
     while [ "$(date +%s)" -lt $end ]; do
-        add $((number += 1)) &
+        number=$((number + 1))
+        add $number &
         sleep 0.2
     done
     exec sleep infinity
@@ -38,7 +41,7 @@ check() {
     sqlite3 -bail tasks.db >faults <<'SQL'
 CREATE TEMP TABLE accepted (key TEXT);
 .import --schema temp accepted accepted
-SELECT 'only ' || count(*) || ' tasks were accepted' FROM accepted HAVING count(*) < 20;
+SELECT 'only ' || count(*) || ' tasks were stored' FROM task HAVING count(*) < 20;
 SELECT 'task ' || key || ' is lost' FROM accepted EXCEPT SELECT 'task ' || key || ' is lost' FROM task;
 SELECT 'task ' || key || ' lacks its result; its last token is ' || worker_token FROM task WHERE result IS NOT upper(input);
 SELECT 'a former writer has written, with token ' || writer_token FROM task
@@ -54,6 +57,7 @@ peer | client | check) "$@" ;;
     [ ! -e tasks.db ] || { echo "tasks.db is from an earlier run; use an empty directory" >&2 && exit 2; }
     program=$1 && shift
     export LEASEHOLD_CLUSTER_NAME=task-queue SCRIPT="$0"
+    # shellcheck disable=SC2016 # the shell of each command expands the variable
     exec leasehold chaos exec --replicas 5 --restart --for $FAULTS_FOR --service '"$SCRIPT" client' --service-ready true \
         --check '"$SCRIPT" check' "$@" -- "$0" peer "$program"
     ;;

@@ -67,6 +67,10 @@ fn new_database() -> (PathBuf, Connection) {
 
 fn start_peers(sim: &Sim, file: &Path, clients: &Rc<Clients>) {
     let network = SimulatedNetwork((0..PEERS).map(|peer| (peer.to_string(), sim.remote_on(peer))).collect());
+    // Three peers notice each other's crashes, as on one machine. The other two are alone on theirs.
+    sim.share_wills(1, 0);
+    sim.share_wills(2, 0);
+
     for peer in 0..PEERS {
         let (network, file, clients) = (network.clone(), file.to_owned(), clients.clone());
         sim.respawn_on(peer, move |agent| {

@@ -50,7 +50,7 @@ async fn claim(writer: &WriterClient<impl Network>) -> Result<Option<Lease>> {
 
     // The work ends with this process, and the token fences its report. So after a crash, the task needn't wait for the ttl.
     let names = ids.iter().map(|id| format!("{PREFIX}{id}"));
-    match writer.agent.lease_any(names).try_acquire().await {
+    match writer.agent.lease_any(names).ends_with_process().try_acquire().await {
         Ok(lease) => Ok(Some(lease)),
         Err(error) if error.is_retryable() => Ok(None),
         Err(error) => Err(error.into()),

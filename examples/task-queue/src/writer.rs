@@ -28,7 +28,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 pub async fn write_when_elected(agent: &Agent, address: String, file: &Path, inbox: &Inbox) -> Result<()> {
     // The watchdog kills a paused writer before another peer opens the file. All writes happen in this process, so the next
     // writer needn't wait for the ttl after a crash.
-    let election = agent.election(ELECTION)?.watchdog();
+    let election = agent.election(ELECTION)?.watchdog().ends_with_process();
     Ok(election.lead_gracefully(address, GRACE_PERIOD, |leadership| write(leadership, file, inbox)).await??)
 }
 

@@ -113,8 +113,10 @@ def write_when_elected(agent: leasehold.Agent, url: str, writer: Writer) -> None
     if agent.name == PREFERRED:
         time.sleep(PROBATION_SECONDS)
 
+    # No write outlives this process, so a crash needn't cost the ttl.
+    is_linux = sys.platform == "linux"
     campaign = agent.election(ELECTION).campaign(
-        url, watchdog=sys.platform == "linux", yield_to=lambda waiter: waiter.agent == PREFERRED
+        url, watchdog=is_linux, ends_with_process=is_linux, yield_to=lambda waiter: waiter.agent == PREFERRED
     )
     while True:
         try:

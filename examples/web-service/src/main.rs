@@ -154,6 +154,7 @@ impl Replica {
         election = election.yield_to(Waiters::matching(|waiter| waiter.agent.as_str() == PREFERRED));
         if cfg!(target_os = "linux") {
             election = election.watchdog(); // a paused writer would keep SQLite's file locks
+            election = election.ends_with_process(); // no write outlives this process, so a crash needn't cost the ttl
         }
 
         match election

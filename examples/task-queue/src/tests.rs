@@ -146,7 +146,7 @@ async fn workload(sim: Sim, attempts_max: u32) -> Result<(), String> {
 fn simulate(seeds: u64, faults: FaultPlan, attempts_max: u32) {
     run_seeds(0..seeds, |seed| {
         let mut timing = Timing::default();
-timing.ttl = Duration::from_secs(3);
+        timing.ttl = Duration::from_secs(3);
         let sim = Sim::builder().seed(seed).agents(PEERS).hints().timing(timing);
         let sim = sim.faults(faults.clone()).fault_time(Duration::from_secs(30)).calm_time(2 * RECOVERY_TIME);
         sim.workload(move |sim| workload(sim, attempts_max)).check(|run| run.value.clone()).run()

@@ -45,13 +45,11 @@ async fn another_replica_writes_when_the_writer_is_cut_off_or_stopped() {
     let addresses = ["a:1", "b:1", "c:1"];
     let (mut agents, mut services) = (Vec::new(), Vec::new());
     for address in addresses {
-        let agent = Agent::builder(address)
-            .listen(address)
-            .founders(addresses)
-            .network(&network)
-            .timing({ let mut timing = Timing::fast_lan();
-timing.ttl = Duration::from_secs(4);
-timing });
+        let agent = Agent::builder(address).listen(address).founders(addresses).network(&network).timing({
+            let mut timing = Timing::fast_lan();
+            timing.ttl = Duration::from_secs(4);
+            timing
+        });
         let agent = agent.start_in_background().await.unwrap();
         services.push(service(&agent, &file));
         agents.push(agent);
@@ -83,9 +81,15 @@ async fn writer_keeps_its_lease_while_requests_saturate_the_service() {
     let dir = tempfile::tempdir().unwrap();
     let ttl = Duration::from_secs(2);
     let agent = Agent::builder("only").listen("a:1").founders(["a:1"]).network(&InProcessNetwork::new(1));
-    let agent = agent.timing({ let mut timing = Timing::default();
-timing.ttl = ttl;
-timing }).start().await.unwrap();
+    let agent = agent
+        .timing({
+            let mut timing = Timing::default();
+            timing.ttl = ttl;
+            timing
+        })
+        .start()
+        .await
+        .unwrap();
     let services = [service(&agent, &dir.path().join("notes.db"))];
     write(&services, &[0], "first").await;
     let token = agent.holder(ELECTION).await.unwrap().unwrap().token;

@@ -48,6 +48,7 @@ use crate::{
 const CHECK_PAUSE: (Duration, Duration) = (Duration::from_millis(800), Duration::from_millis(1_200));
 /// How long an agent waits for the log entry that registers it, before it asks again.
 const ENTRY_TIMEOUT: Duration = Duration::from_secs(1);
+const ENTRY_POLL: Duration = Duration::from_millis(2);
 /// An agent that hears no leader for this many of the longest election timeouts asks whether it is still a member.
 const SILENT_ELECTIONS: u32 = 20;
 /// In a large fleet, only this many failed passes are followed by a short pause. Each pass opens new connections there.
@@ -168,9 +169,8 @@ impl Registration {
             if membership.has_start_after(self.node_id, self.start_number()) {
                 return Err(RegistrationError::Superseded);
             }
-            let listed = membership.members.get(&self.node_id);
             let wanted = self.wanted(&membership);
-            let is_registered = listed.is_some_and(|seat| seat.member == wanted);
+            let is_registered = self.is_registered(&membership);
             // A leader without a quorum may have been replaced. While it transfers its leadership, it sends no heartbeats,
             // and no response tells it so.
             let has_leader =
@@ -216,8 +216,22 @@ impl Registration {
                 };
                 progress.report(self.settings.clock.as_ref(), &wait.advice());
             }
-            sleep_between(pause).await;
+
+            // The entry of an accepted registration usually arrives within milliseconds.
+            let entry = async {
+                if accepted_at != Some(now) || is_registered {
+                    return std::future::pending().await;
+                }
+                while !self.is_registered(&self.consensus.membership()) {
+                    runtime::sleep(ENTRY_POLL).await;
+                }
+            };
+            runtime::select2(sleep_between(pause), entry).await;
         }
+    }
+
+    fn is_registered(&self, membership: &Membership) -> bool {
+        membership.members.get(&self.node_id).is_some_and(|seat| seat.member == self.wanted(membership))
     }
 
     /// Waits until this agent has taken the place of its former self, whose data it doesn't have. That one never comes back.

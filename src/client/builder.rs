@@ -325,6 +325,7 @@ impl ClientBuilder {
         let role = if self.security.covers(Role::Client) { Role::Client } else { Role::Reader };
         let Self { addresses, peers, network, streams, security, is_short_lived, .. } = self;
         Ok(Connector {
+            ttl: None,
             addresses,
             name,
             cluster_name,

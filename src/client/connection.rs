@@ -102,6 +102,8 @@ pub(super) struct Connector {
     pub(super) lan: Option<Lan>,
     pub(super) security: Security,
     pub(super) is_short_lived: bool,
+    /// The default ttl, instead of that of the agent that answers first.
+    pub(super) ttl: Option<Duration>,
     pub(super) lookup: Lookup,
 }
 

@@ -233,7 +233,8 @@ impl Requester for FailoverClient {
     }
 
     fn timing(&self) -> Timing {
-        self.connection.borrow().timing
+        let timing = self.connection.borrow().timing;
+        Timing { ttl: self.connector.ttl.unwrap_or(timing.ttl), ..timing }
     }
 
     fn agent_name(&self) -> &AgentName {

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use super::{
     Client, ClientBuilder,
-    connection::{ClusterConnection, ConnectTime},
+    connection::{ClusterConnection, ConnectTime, Connector},
     failover::FailoverClient,
     hosts::Hosts,
 };
@@ -20,7 +20,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl ClientBuilder {
     /// Connects if an agent `is_ready` and answers. Otherwise the client begins with a cluster that no agent has, and moves to the first
-    /// one that it finds, as it would to a successor. `timing` is that of the agents.
+    /// one that it finds, as it would to a successor. `timing` is that of this host's agent, whose ttl stays the default.
     pub(crate) async fn connect_now_or_later(
         self,
         is_ready: bool,
@@ -29,7 +29,7 @@ impl ClientBuilder {
         let (clock, host) = (Arc::clone(&self.clock), runtime::Host::current(self.host));
         // On a slow network, the client goes on to connect in the background.
         let time = ConnectTime { within: CONNECT_TIMEOUT, allowance_max: Duration::ZERO };
-        let connector = self.connector().await?;
+        let connector = Connector { ttl: Some(timing.ttl), ..self.connector().await? };
         let connected = if is_ready { Some(connector.connect(&*clock, time).await) } else { None };
         let (hosts, connection) = match connected {
             Some(result) if !result.as_ref().is_err_and(ConnectError::is_retryable) => result?,

@@ -104,6 +104,7 @@ fn new_client(script: impl IntoIterator<Item = CallResult>) -> (Arc<FailoverClie
         calls: Mutex::new(Vec::new()),
     });
     let connector = Connector {
+        ttl: None,
         cluster_name: None,
         addresses: ["a:1", "b:1", "c:1"].map(str::to_owned).to_vec(),
         name: AgentName::new("c").unwrap(),

@@ -10,7 +10,7 @@ use std::{
 
 use pyo3::{
     IntoPyObjectExt as _,
-    exceptions::{PyRuntimeError, PyTimeoutError},
+    exceptions::{PyRuntimeError, PyTimeoutError, PyValueError},
     prelude::*,
 };
 use tokio::{runtime::Runtime, task::AbortHandle};
@@ -20,8 +20,9 @@ use crate::{
     process::{Events, Process, ProcessBound, lock, pause_at_exit, with_thread_locals},
 };
 
-/// How often a waiting thread handles signals, such as Ctrl-C.
+/// How often the main thread handles signals while it waits, such as Ctrl-C.
 const SIGNAL_INTERVAL: Duration = Duration::from_millis(50);
+const SIGINT: i32 = 2;
 
 /// Makes the result. It needs the GIL, so the waiting thread calls it. Dropping it drops the result, which releases a
 /// lease.
@@ -186,6 +187,14 @@ where
     (progress, task.abort_handle())
 }
 
+/// Whether Python runs signal handlers on this thread. `threading.main_thread` can be another one, as in a server that embeds
+/// Python.
+fn handles_signals(py: Python<'_>) -> bool {
+    // `None` is no handler, so this changes nothing. But first, the call refuses all other threads with `ValueError`.
+    let result = py.import("_signal").and_then(|module| module.call_method1("signal", (SIGINT, py.None())));
+    !result.is_err_and(|error| error.is_instance_of::<PyValueError>(py))
+}
+
 #[pymethods]
 impl Call {
     /// Waits for the result, without the GIL. Raises `TimeoutError` after `timeout` seconds, `Cancelled` after
@@ -199,13 +208,14 @@ impl Call {
         // A deadline that is too far away is none.
         let timeout = timeout.and_then(|seconds| Duration::try_from_secs_f64(seconds.max(0.0)).ok());
         let deadline = timeout.and_then(|timeout| now().checked_add(timeout));
+        let mut interval = SIGNAL_INTERVAL;
         loop {
-            let left = deadline.map_or(SIGNAL_INTERVAL, |deadline| deadline.duration_since(now()));
+            let left = deadline.map_or(interval, |deadline| deadline.duration_since(now()));
             let state = py.detach(|| {
                 let is_running = |state: &mut State| matches!(state, State::Running(_));
                 let waited = progress.has_ended.wait_timeout_while(
                     lock(&progress.state),
-                    left.min(SIGNAL_INTERVAL),
+                    left.min(interval),
                     is_running,
                 );
                 let (mut state, _) = waited.unwrap_or_else(PoisonError::into_inner);
@@ -222,6 +232,11 @@ impl Call {
                 Some(State::Cancelled) => return Err(cancelled()),
                 Some(_) => return Err(PyRuntimeError::new_err("the result was already taken")),
                 None => {}
+            }
+
+            // Each waking takes the GIL, so a few thousand waiting threads would leave the program no time.
+            if !handles_signals(py) {
+                interval = Duration::MAX;
             }
             let interrupted = match py.check_signals() {
                 Ok(()) if deadline.is_none_or(|deadline| now() < deadline) => continue,

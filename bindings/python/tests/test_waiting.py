@@ -231,3 +231,17 @@ def test_lease_in_another_cluster_does_not_count(client: Client, name: str, tmp_
         with elsewhere.lock(name, ttl=LONG), pool.submit(client.lock(name, ttl=LONG).acquire).result():
             error = timeout_error(client, name)
             assert "already holds" not in str(error) and error.holder is None
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="counts the context switches of one thread")
+def test_waiting_thread_sleeps_unless_it_handles_signals(client: Client, name: str) -> None:
+    import resource
+
+    def count_wakings(lease: leasehold.Lease) -> int:
+        before = resource.getrusage(resource.RUSAGE_THREAD).ru_nvcsw
+        assert not lease.lost.wait(2)
+        return resource.getrusage(resource.RUSAGE_THREAD).ru_nvcsw - before
+
+    # The main thread wakes 40 times.
+    with client.lock(name, ttl=LONG) as lease, ThreadPoolExecutor() as pool:
+        assert pool.submit(count_wakings, lease).result() < 20

@@ -1,11 +1,11 @@
 //! [`Names`]: what a lock is on.
 
-use leasehold::{
-    ClusterHandle,
-    errors::ReadError,
-    leases::{LeaseRequest, Name},
-};
+use futures_util::future::try_join_all;
+use leasehold::{ClusterHandle, LeaseRequest, Name, ReadError};
 use pyo3::prelude::*;
+
+/// How many reads `is_locked` sends together. They share their round trips, and leave room for the client's other requests.
+const READS_AT_ONCE: usize = 64;
 
 /// `Names` of `leasehold/_names.py`: one name, a set, or any one of several names.
 #[derive(FromPyObject)]
@@ -32,15 +32,19 @@ impl Names {
 
     /// Whether a part of the set is held; or for any one of several names, whether all of them are.
     pub(crate) async fn is_locked(&self, cluster: &ClusterHandle) -> Result<bool, ReadError> {
-        for name in self.names.iter().chain(&self.subtrees) {
-            let is_held = cluster.holder(name).await?.is_some();
-            if is_held != self.is_any {
-                return Ok(is_held);
+        for names in self.names.chunks(READS_AT_ONCE).chain(self.subtrees.chunks(READS_AT_ONCE)) {
+            let holders = try_join_all(names.iter().map(|name| cluster.holder(name))).await?;
+            if holders.iter().any(|holder| holder.is_some() != self.is_any) {
+                return Ok(!self.is_any);
             }
         }
+
         // A root of the greatest length has nothing below it.
-        for prefix in self.subtrees.iter().filter_map(|root| Name::new(format!("{root}/")).ok()) {
-            if !cluster.leases(prefix.as_str(), None, 1).await?.0.is_empty() {
+        let prefixes: Vec<_> =
+            self.subtrees.iter().filter_map(|root| Name::new(format!("{root}/")).ok()).collect();
+        for prefixes in prefixes.chunks(READS_AT_ONCE) {
+            let reads = prefixes.iter().map(|prefix| cluster.leases(prefix.as_str(), None, 1));
+            if try_join_all(reads).await?.iter().any(|(leases, _)| !leases.is_empty()) {
                 return Ok(true);
             }
         }

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import subprocess
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -21,6 +22,7 @@ from conftest import (
     with_short_timeout,
 )
 from leasehold import Client, SetInfo, _owners
+from leasehold.testing import TestCluster
 
 
 def wait_for_queue(client: Client, name: str, count: int) -> None:
@@ -39,6 +41,30 @@ def test_set_has_one_token_for_its_names_and_subtrees(client: Client, other: Cli
             assert blocked.acquire(blocking=False) is None and blocked.locked()
         assert not other.lock_all([name, f"{src}2"]).locked()
     assert other.leases(name) == []
+
+
+def test_locked_finds_any_part_of_a_large_set(client: Client, other: Client, name: str) -> None:
+    names = [f"{name}/{number:03}" for number in range(130)]
+    of_names, of_subtrees = other.lock_all(names), other.lock_all(subtrees=names)
+    with client.lock(f"{names[-1]}/below", ttl=LONG):
+        assert of_subtrees.locked() and not of_names.locked()
+    with client.lock(names[-1], ttl=LONG):
+        assert of_subtrees.locked() and of_names.locked()
+    with client.lock_all(names[:-1], ttl=LONG):
+        assert other.lock_any(names[:-1]).locked() and not other.lock_any(names).locked()
+
+
+def test_reads_of_locked_share_their_round_trips() -> None:
+    delay, roots = 0.02, [str(number) for number in range(256)]
+    with TestCluster(3) as cluster:
+        leader = cluster.leader()
+        follower = (leader + 1) % 3
+        cluster.delay_link(leader, follower, delay)
+
+        began = time.monotonic()
+        assert not cluster.agent(follower).lock_all(subtrees=roots).locked()
+        # A round trip for each root would take twice as long.
+        assert time.monotonic() - began < len(roots) * delay
 
 
 def test_one_string_is_one_name(client: Client, name: str) -> None:

@@ -180,7 +180,7 @@ class Lock:
     def locked(self) -> bool:
         """Whether any process holds the name, or a part of the set; for `lock_any`, whether all names are held.
 
-        Asks the cluster, for one name after the other.
+        Asks the cluster for each name, so the answer for a set need not be the state of one moment.
         """
         self._note_use()
         return _events.wait(self._handle.is_locked(self._names))

@@ -137,7 +137,8 @@ class Caller:
     def addresses(self, silent: int) -> list[str]:
         """Those of all servers. The first ones accept connections, and never answer."""
         cluster = self.site.agent.cluster
-        leader = next(member["address"] for member in self.site.status()["members"] if member["role"] == "leader")
+        status = self.site.status()
+        leader = next(member["address"] for member in status["members"] if member["node"] == status["leader"])
         addresses = sorted(cluster.addresses, key=lambda address: address == leader)
         for address in addresses[:silent]:
             cluster.agents[cluster.addresses.index(address)].process.send_signal(signal.SIGSTOP)
@@ -527,16 +528,11 @@ class Etcd(Caller):
     def index(self) -> int:
         return int(self.call("kv/range", key=encoded("free"))["header"]["revision"])
 
-    @contextmanager
-    def lease(self) -> Iterator[str]:
-        """Its end releases the lock, too."""
-        lease = self.call("lease/grant", TTL=TTL_SECONDS)["ID"]
-        yield lease
-        self.call("lease/revoke", ID=lease)
-
     def pair(self, request: Request) -> None:
-        with self.lease() as lease:
-            self.call("lock/lock", name=encoded(request.names[0]), lease=lease)
+        lease = self.call("lease/grant", TTL=TTL_SECONDS)["ID"]
+        self.call("lock/lock", name=encoded(request.names[0]), lease=lease)
+        # This releases the lock, too.
+        self.call("lease/revoke", ID=lease)
 
     def crowd(self, requests: list[Request]) -> None:
         super().crowd(requests)
@@ -554,14 +550,6 @@ class Etcd(Caller):
         request = {"create_request": {**key_range(prefix), "start_revision": since + 1}}
         with closing(open_stream(self.http, "/v3/watch", request)) as stream:
             read_until(stream.getresponse(), b'"kv"', count)
-
-    def elect(self, name: str, count: int) -> None:
-        streams = [open_stream(self.http, "/v3/election/observe", {"name": encoded(name)}) for _ in range(count)]
-        with self.lease() as lease:
-            self.call("election/campaign", name=encoded(name), lease=lease)
-            for stream in streams:
-                read_until(stream.getresponse(), b'"kv"', 1)
-                stream.close()
 
 
 class Etcdctl(Command):

@@ -69,6 +69,27 @@ async fn next_client_takes_the_agent_over_with_its_leases() {
 }
 
 #[tokio::test]
+async fn client_that_has_read_the_last_port_leaves_it_when_the_new_one_appears() {
+    let dir = tempfile::tempdir().unwrap();
+    let _host = connect(dir.path(), "host").await.unwrap();
+    let path = dir.path().join("local/endpoint");
+    let endpoint = fs::read_to_string(&path).unwrap();
+    let last = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = last.local_addr().unwrap().port();
+    fs::write(&path, format!("{port} {}", endpoint.split_once(' ').unwrap().1)).unwrap();
+
+    let publish = async {
+        let (silent, _) = last.accept().await.unwrap();
+        fs::write(&path, &endpoint).unwrap();
+        (silent, Instant::now())
+    };
+    let (client, (_silent, published)) = tokio::join!(connect(dir.path(), "late"), publish);
+    // The timeout for a port is a second.
+    assert!(published.elapsed() < Duration::from_millis(700), "{:?}", published.elapsed());
+    client.unwrap().close().await;
+}
+
+#[tokio::test]
 async fn clients_that_start_together_share_one_agent() {
     let dir = tempfile::tempdir().unwrap();
     let names = ["a", "b", "c", "d"];

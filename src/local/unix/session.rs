@@ -144,21 +144,24 @@ async fn enter(
     let begin = SystemClock.now();
     loop {
         match attempt(directory, launcher, &users, name, host).await {
-            Err(LocalError::Connect(ConnectError::Unreachable { .. } | ConnectError::Refused { .. })) => {}
+            Ok(Some(connected)) => return Ok(connected),
+            Ok(None)
+            | Err(LocalError::Connect(ConnectError::Unreachable { .. } | ConnectError::Refused { .. })) => {}
             Err(LocalError::Deleted { .. }) if SystemClock.now().since(begin) < DELETED_TIMEOUT => {}
-            result => return result,
+            Err(error) => return Err(error),
         }
         runtime::sleep(PAUSE).await;
     }
 }
 
+/// `None` if the server has got another port meanwhile.
 async fn attempt(
     directory: &Directory,
     launcher: &mut Launcher,
     users: &Arc<File>,
     name: &str,
     host: HostSettings,
-) -> Result<(Client, Arc<Session>), LocalError> {
+) -> Result<Option<(Client, Arc<Session>)>, LocalError> {
     let Endpoint { port, cluster, secret, .. } = reachable(directory, launcher.find_or_start().await?)?;
     let claim = directory.claims().claim_cluster(cluster).map_err(|error| directory.fault(error))?;
     // A lock on a deleted directory would not show that this client runs.
@@ -182,7 +185,17 @@ async fn attempt(
             TcpTransport::caller(fixed, TcpSettings { security: security.clone(), ..TcpSettings::default() });
         Arc::new(FollowingTransport { session: shared.clone(), tcp, _identity: identity })
     }));
-    Ok((builder.connect().await?, session))
+
+    // A new server takes its lock before it withdraws the port of the last one.
+    let moved = async {
+        while directory.endpoint().is_none_or(|now| now.port == port) {
+            runtime::sleep(PAUSE).await;
+        }
+    };
+    match runtime::select2(builder.connect(), moved).await {
+        Either::First(client) => Ok(Some((client?, session))),
+        Either::Second(()) => Ok(None),
+    }
 }
 
 fn reachable(directory: &Directory, endpoint: Endpoint) -> Result<Endpoint, LocalError> {

@@ -20,7 +20,7 @@ use crate::{
     config::Timing,
     error::StartError,
     lease::{Answer, Requester, UsualAnswers},
-    rpc::{Request, RequestError, StatusReport},
+    rpc::{Cause, Request, RequestError, StatusReport},
     runtime::{self, BoxFuture, Tasks, clock::Clock, lock, watch},
     types::{AgentName, ClusterId, NodeId},
 };
@@ -160,7 +160,7 @@ impl CurrentNode {
         // Boxed, because it is rare, and would make the futures of all requests larger.
         match Box::pin(runtime::timeout(within, self.ready())).await {
             Ok(Ok(node)) => Ok(node),
-            Ok(Err(error)) => Err(RequestError::Stopped(error.to_string())),
+            Ok(Err(error)) => Err(RequestError::Stopped(error.to_string().into())),
             Err(runtime::TimedOut) if self.get().is_some() => {
                 Err(self.lost(&format!("there is no new one yet: {}", self.start().progress.description())))
             }
@@ -168,14 +168,14 @@ impl CurrentNode {
                 let wait = self.start().progress.description();
                 Err(RequestError::Unavailable(format!("this agent is still starting: {wait}").into()))
             }
-            Err(runtime::TimedOut) => Err(RequestError::Unavailable(STARTING.to_owned().into())),
+            Err(runtime::TimedOut) => Err(RequestError::Unavailable(Cause::Starting.with(STARTING))),
         }
     }
 
     /// Waits until the agent has stopped, and returns the reason. Cancel-safe.
     pub(super) async fn wait_until_stopped(&self) -> String {
         let reason = self.wait_until_node_stopped().await;
-        self.tasks.probe_dropped_runtime().map_or(reason, str::to_owned)
+        self.tasks.probe_dropped_runtime().map_or(reason, Into::into)
     }
 
     async fn wait_until_node_stopped(&self) -> String {
@@ -195,7 +195,7 @@ impl CurrentNode {
     pub(super) fn name_dropped_runtime(&self, failure: RequestError) -> RequestError {
         match failure {
             RequestError::Stopped(reason) => {
-                RequestError::Stopped(self.tasks.probe_dropped_runtime().map_or(reason, str::to_owned))
+                RequestError::Stopped(self.tasks.probe_dropped_runtime().map_or(reason, Into::into))
             }
             other => other,
         }

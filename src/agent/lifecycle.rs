@@ -207,15 +207,15 @@ impl Lifecycle {
 
     /// Fails if the node refuses requests.
     pub(super) fn check_serving(&self) -> Result<(), RequestError> {
-        self.stop_reason().map_or(Ok(()), |reason| Err(RequestError::Stopped(reason)))
+        self.stop_reason().map_or(Ok(()), |reason| Err(RequestError::Stopped(reason.into())))
     }
 
     /// Fails if the node acquires no new leases.
     pub(super) fn check_acquiring(&self) -> Result<(), RequestError> {
         match &*self.state.borrow() {
-            State { stop_reason: Some(reason), .. } => Err(RequestError::Stopped(reason.clone())),
+            State { stop_reason: Some(reason), .. } => Err(RequestError::Stopped(reason.as_str().into())),
             State { status: Status::Starting | Status::Running, .. } => Ok(()),
-            _ => Err(RequestError::Stopped("it is being shut down".to_owned())),
+            _ => Err(RequestError::Stopped("it is being shut down".into())),
         }
     }
 

@@ -73,7 +73,7 @@ use crate::{
     config::{ConfigError, ConfigFault},
     error::{InitError, MemberError, ReadError, StartError},
     lease::{ClusterHandle, Requester},
-    rpc::{ClusterHealth, Slowdown, StatusReport},
+    rpc::{Cause, ClusterHealth, Slowdown, StatusReport},
     runtime::{self, BoxFuture},
     state_machine::HolderInfo,
     storage::StorageError,
@@ -197,7 +197,7 @@ impl Agent {
     /// Also a node that runs and is not ready. After a restart without a majority, it knows which voters are missing.
     fn running_node(&self) -> Result<Arc<Node>, ReadError> {
         let node = self.shared.current.start().node().or_else(|| self.current_node());
-        node.ok_or_else(|| ReadError::Unavailable { detail: STARTING.to_owned() })
+        node.ok_or_else(|| ReadError::Unavailable { detail: Cause::Starting.with(STARTING) })
     }
 
     /// Waits until the agent can acquire leases. After [`AgentBuilder::start`], this is so already; use it after
@@ -320,7 +320,7 @@ impl Agent {
     /// [`ReadError::Name`] if the name is invalid, [`ReadError::Unavailable`] while the agent is starting.
     pub fn holder_local(&self, name: &str) -> Result<Option<HolderInfo>, ReadError> {
         let name = Name::new(name)?;
-        let starting = || ReadError::Unavailable { detail: STARTING.to_owned() };
+        let starting = || ReadError::Unavailable { detail: Cause::Starting.with(STARTING) };
         let node = self.current_node().ok_or_else(starting)?;
         let age = node.consensus().replica_age();
         let reading = node.replica().read();

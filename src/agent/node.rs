@@ -289,7 +289,7 @@ impl Node {
                 node.shut_down(ShutdownCause::Left).await;
             }
         });
-        receiver.await.unwrap_or_else(|_| Err(RequestError::Stopped("the agent is shutting down".to_owned())))
+        receiver.await.unwrap_or_else(|_| Err(RequestError::Stopped("the agent is shutting down".into())))
     }
 
     /// Ends the leases, transfers leadership and leaves the membership. If this fails, the agent continues without

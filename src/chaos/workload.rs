@@ -219,7 +219,7 @@ async fn read(workload: &Workload, agent: usize, handle: &Agent, name: &Name, mo
     let response = match handle.holder(name.as_str()).await {
         Ok(holder) => CallResponse::Holder(holder.map(|holder| holder.token)),
         Err(ReadError::Stopped { detail } | ReadError::Unavailable { detail }) => {
-            CallResponse::Failed(detail)
+            CallResponse::Failed(detail.text)
         }
         Err(error) => CallResponse::Failed(error.to_string()),
     };

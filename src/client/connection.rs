@@ -43,7 +43,7 @@ use crate::{
     config::{Peers, Timing},
     error::{ConnectError, InitError},
     lease::{SHORT_ATTEMPT, call_once, repeat_init, slow_link_allowance, try_ask_once, try_call_once},
-    rpc::{Call, LeasesSince, MemberRole, OlderLeases, RequestError, StatusReport},
+    rpc::{Call, Cause, Detail, LeasesSince, MemberRole, OlderLeases, RequestError, StatusReport},
     runtime::{self, Either, clock::Clock, watch},
     transport::{
         CallError, Lan, LocalIdentity, Role, Security, StreamNetwork, TcpSettings, TcpTransport, Transport,
@@ -192,7 +192,7 @@ impl Connector {
                             round_to_ms(delay)
                         )),
                         None => failure.unwrap_or_else(|| {
-                            self.unreachable("the time was over before the first attempt".to_owned())
+                            self.unreachable("the time was over before the first attempt")
                         }),
                     },
                 );
@@ -216,8 +216,7 @@ impl Connector {
             };
             match self.ask_fleet(transport, &hosts, timeout).await {
                 Ok(_) if self.cluster_name.is_none() && self.addresses.iter().any(is_late_name) => {
-                    failure =
-                        Some(self.unreachable("the DNS lookup has left no time to ask its hosts".to_owned()));
+                    failure = Some(self.unreachable("the DNS lookup has left no time to ask its hosts"));
                     continue;
                 }
                 // A hint may lead to a stranger, and the next one to the right agent.
@@ -231,8 +230,8 @@ impl Connector {
         }
     }
 
-    pub(super) fn unreachable(&self, detail: String) -> ConnectError {
-        ConnectError::Unreachable { addresses: self.described_addresses(), detail }
+    pub(super) fn unreachable(&self, detail: impl Into<Detail>) -> ConnectError {
+        ConnectError::Unreachable { addresses: self.described_addresses(), detail: detail.into() }
     }
 
     /// Asks each agent once, until one reaches a leader. The next one is asked when the last one has failed, or was silent
@@ -287,7 +286,7 @@ impl Connector {
                 }
                 Either::First(Some(Err((error, is_refusal)))) => {
                     if let (ConnectError::Unreachable { detail, .. }, false) = (&error, is_refusal) {
-                        silent.push(detail.clone());
+                        silent.push(detail.text.clone());
                     }
                     // A refusal says more than the silence of others, for example that of an agent that is full.
                     let says_more = |(first, was_refusal): &(ConnectError, bool)| {
@@ -330,7 +329,8 @@ impl Connector {
                 Err((ConnectError::Refused { address: address.clone(), detail: error.reason() }, true))
             }
             Err(error) => {
-                Err((self.unreachable(format!("{}: {}", user(address), error.reason())), error.is_refusal()))
+                let detail = Cause::of_call(&error).with(format!("{}: {}", user(address), error.reason()));
+                Err((self.unreachable(detail), error.is_refusal()))
             }
         }
     }

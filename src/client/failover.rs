@@ -297,7 +297,7 @@ impl Requester for FailoverClient {
                 return answer;
             }
             let reason = self.stop_reason().unwrap_or_else(|| CLOSED.to_owned());
-            Answer::new(Err(RequestError::Stopped(reason)), true)
+            Answer::new(Err(RequestError::Stopped(reason.into())), true)
         })
     }
 

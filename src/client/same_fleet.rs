@@ -105,7 +105,7 @@ impl Connector {
                 hosts[first]
             ))
         })?;
-        let status = answers.swap_remove(at).0.map_err(|error| self.unreachable(error.to_string()))?;
+        let status = answers.swap_remove(at).0.map_err(|error| self.unreachable(error))?;
         Ok((at, status))
     }
 

@@ -5,10 +5,7 @@ use std::time::Duration;
 use crate::{
     config::TtlError,
     expiry::holder::LeaseLost,
-    rpc::{
-        Cause,
-        words::{cause_in, was_stopped_before},
-    },
+    rpc::{Cause, Detail},
     state_machine::{HolderInfo, RunInfo},
     types::{
         AgentName, Diagnose, Diagnostic, Mode, Name, NameError, SetError,
@@ -93,7 +90,7 @@ pub enum AcquireError {
         /// The name.
         name: Name,
         /// The cause.
-        detail: String,
+        detail: Detail,
     },
     /// *Unknown effect*: the lease may have been granted. It is being cancelled in the background. If that
     /// fails, it expires.
@@ -101,7 +98,7 @@ pub enum AcquireError {
         /// The name.
         name: Name,
         /// The cause.
-        detail: String,
+        detail: Detail,
         /// The requested ttl.
         ttl: Duration,
     },
@@ -112,11 +109,11 @@ pub enum AcquireError {
         /// The reason.
         detail: String,
     },
-    /// The agent has stopped. If it stopped during this call, the lease may have been granted. Then it
+    /// The agent has stopped. Unless the cause is [`Cause::AlreadyStopped`], the lease may have been granted. Then it
     /// expires within its ttl.
     Stopped {
         /// Why it stopped.
-        detail: String,
+        detail: Detail,
     },
     /// *No effect*: the names can't be requested together, or not with these options.
     #[error(transparent)]
@@ -203,13 +200,6 @@ impl AcquireError {
         Self::Watchdog { detail: cause.to_string() }
     }
 
-    /// Whether the cluster has answered that it waits for the leases of an older one. Only for the `leasehold` program.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn is_wait_for_older_leases(&self) -> bool {
-        matches!(self, Self::Unavailable { detail, .. } | Self::Unknown { detail, .. } if cause_in(detail) == Cause::OlderLeases)
-    }
-
     /// Whether trying again can help, because the cause may pass by itself.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
@@ -228,7 +218,7 @@ impl AcquireError {
     #[must_use]
     pub fn has_unknown_effect(&self) -> bool {
         match self {
-            Self::Stopped { detail } => !was_stopped_before(detail),
+            Self::Stopped { detail } => detail.cause != Cause::AlreadyStopped,
             _ => matches!(self, Self::Unknown { .. }),
         }
     }
@@ -247,7 +237,7 @@ pub enum RenewError {
         /// The name.
         name: Name,
         /// The cause.
-        detail: String,
+        detail: Detail,
     },
 }
 
@@ -267,13 +257,13 @@ impl RenewError {
     /// Whether trying again can help, because the cause may pass by itself.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
-        matches!(self, Self::Unavailable { detail, .. } if !was_stopped_before(detail))
+        matches!(self, Self::Unavailable { detail, .. } if detail.cause != Cause::AlreadyStopped)
     }
 
     /// Whether the call may have had an effect. Otherwise nothing happened.
     #[must_use]
     pub fn has_unknown_effect(&self) -> bool {
-        matches!(self, Self::Unavailable { detail, .. } if !was_stopped_before(detail))
+        matches!(self, Self::Unavailable { detail, .. } if detail.cause != Cause::AlreadyStopped)
     }
 }
 
@@ -289,7 +279,7 @@ pub enum ReleaseError {
         /// The ttl.
         ttl: Duration,
         /// The cause.
-        detail: String,
+        detail: Detail,
     },
     /// *No effect*: the request was refused.
     Refused {
@@ -338,7 +328,7 @@ pub enum ReadError {
     /// No leader confirmed in time that the answer is up to date.
     Unavailable {
         /// The cause.
-        detail: String,
+        detail: Detail,
     },
     /// This process may not read that.
     Refused {
@@ -348,7 +338,7 @@ pub enum ReadError {
     /// The agent has stopped.
     Stopped {
         /// Why it stopped.
-        detail: String,
+        detail: Detail,
     },
 }
 
@@ -419,7 +409,7 @@ pub enum RevokeError {
         /// The name.
         name: Name,
         /// The cause.
-        detail: String,
+        detail: Detail,
     },
     /// *No effect*: the request was refused.
     Refused {
@@ -433,12 +423,12 @@ pub enum RevokeError {
         /// The name.
         name: Name,
         /// The cause.
-        detail: String,
+        detail: Detail,
     },
     /// The agent has stopped. If it stopped during this call, the lease may be revoked.
     Stopped {
         /// Why it stopped.
-        detail: String,
+        detail: Detail,
     },
     /// *Partial effect*: the name has several holders, and only some of their leases are revoked. A retry is harmless.
     #[non_exhaustive]

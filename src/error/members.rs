@@ -2,10 +2,7 @@
 
 use super::lease::describe_stop;
 use crate::{
-    rpc::{
-        Cause, RequestError,
-        words::{LEASES_ARE_RELEASED, was_stopped_before},
-    },
+    rpc::{Cause, Detail, RequestError, words::LEASES_ARE_RELEASED},
     types::{Diagnose, Diagnostic, text},
 };
 
@@ -22,17 +19,17 @@ pub enum MemberError {
     /// *No effect*: no leader was available in time.
     Unavailable {
         /// The cause.
-        detail: String,
+        detail: Detail,
     },
     /// *Unknown effect*: the cluster may have been changed.
     Unknown {
         /// The cause.
-        detail: String,
+        detail: Detail,
     },
-    /// The agent has stopped. If it stopped during this call, the cluster may have been changed.
+    /// The agent has stopped. Unless the cause is [`Cause::AlreadyStopped`], the cluster may have been changed.
     Stopped {
         /// Why it stopped.
-        detail: String,
+        detail: Detail,
     },
     /// *Partial effect*: an agent has given up its leases in order to leave the cluster, and then could not leave.
     #[non_exhaustive]
@@ -78,7 +75,7 @@ impl MemberError {
     #[must_use]
     pub fn has_unknown_effect(&self) -> bool {
         match self {
-            Self::Stopped { detail } => !was_stopped_before(detail),
+            Self::Stopped { detail } => detail.cause != Cause::AlreadyStopped,
             _ => matches!(self, Self::Unknown { .. } | Self::Partial { .. }),
         }
     }

@@ -36,12 +36,5 @@ pub(crate) use self::{
 #[doc(hidden)]
 pub mod diagnostics {
     pub use super::permit_totals::{find_other_total, other_total};
-    use crate::rpc::{Cause, words::cause_in};
     pub use crate::types::{Diagnose, Diagnostic, SettingNames};
-
-    /// Whether this text of an error says that no leader has answered in time.
-    #[must_use]
-    pub fn lacks_majority(text: &str) -> bool {
-        cause_in(text) == Cause::NoMajority
-    }
 }

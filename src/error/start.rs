@@ -4,13 +4,10 @@ use std::time::Duration;
 
 use crate::{
     config::ConfigError,
-    rpc::{
-        Cause,
-        words::{cause_in, waiting_for},
-    },
+    rpc::{Cause, Detail},
     storage::StorageError,
-    transport::{BindError, error::REJECTED},
-    types::{ClusterId, Diagnose, Diagnostic, NodeId, find_words, set_by, text, user},
+    transport::BindError,
+    types::{ClusterId, Diagnose, Diagnostic, NodeId, set_by, text, user},
 };
 
 /// Stands for the addresses of agents that mDNS hasn't found.
@@ -21,7 +18,7 @@ impl super::ReadError {
     #[doc(hidden)]
     #[must_use]
     pub fn waiting_for(&self) -> Option<&str> {
-        if let Self::Unavailable { detail } = self { waiting_for(detail) } else { None }
+        if let Self::Unavailable { detail } = self { detail.waiting_for() } else { None }
     }
 }
 
@@ -247,7 +244,7 @@ pub enum ConnectError {
         /// The addresses that were tried.
         addresses: Vec<String>,
         /// The error at each of them, or the one that says most.
-        detail: String,
+        detail: Detail,
     },
     /// An agent and this client don't accept each other's certificates, and no other agent answered.
     Refused {
@@ -270,9 +267,9 @@ impl Diagnose for ConnectError {
     }
 }
 
-fn describe_unreachable(addresses: &[String], detail: &str) -> Diagnostic {
+fn describe_unreachable(addresses: &[String], detail: &Detail) -> Diagnostic {
     const LISTED_MAX: usize = 3;
-    if let Some(wait) = waiting_for(detail) {
+    if let Some(wait) = detail.waiting_for() {
         return text!["no agent is ready"].because(Diagnostic::new(wait));
     }
     let place = match addresses {
@@ -282,9 +279,7 @@ fn describe_unreachable(addresses: &[String], detail: &str) -> Diagnostic {
         }
         _ => format!("at {}", user(addresses.join(", "))),
     };
-    if find_words(detail, REJECTED).is_some()
-        || matches!(cause_in(detail), Cause::Overloaded | Cause::TooManyConnections)
-    {
+    if matches!(detail.cause, Cause::Rejected | Cause::Overloaded | Cause::TooManyConnections) {
         return text!["no agent {place} admitted this client"].with_cause(detail);
     }
     let silence = text!["no agent answered {place}"].with_cause(detail);

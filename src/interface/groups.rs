@@ -95,6 +95,7 @@ pub mod errors {
         },
         expiry::holder::{LeaseLost, LossReason},
         lease::{FenceError, ShardError, TransferError},
+        rpc::{Cause, Detail},
         storage::StorageError,
         transport::BindError,
         types::{DriftError, IdError, NameError, RoleError, SetError},

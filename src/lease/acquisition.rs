@@ -50,10 +50,7 @@ use super::{
 };
 use crate::{
     error::AcquireError,
-    rpc::{
-        RequestError,
-        words::{UNTIL_OLDER_LEASES_END, stopped_before},
-    },
+    rpc::{Cause, Detail, RequestError, words::UNTIL_OLDER_LEASES_END},
     runtime::{self, BoxFuture, Either, lock},
     types::{Moment, Name},
 };
@@ -154,7 +151,7 @@ impl Acquisition {
     /// must the next attempt to run a job that runs once per period: it would find the job running.
     async fn prepare_attempt(&self) -> Result<(), AcquireError> {
         if let Some(reason) = self.context.requester.stop_reason() {
-            return Err(self.error_of(RequestError::Stopped(reason)));
+            return Err(self.error_of(RequestError::Stopped(reason.into())));
         }
         if self.options.wait && !self.job.has_period() {
             return Ok(());
@@ -215,7 +212,7 @@ impl Acquisition {
                 runtime::sleep(NOT_YET_PAUSE).await;
                 if self.is_wait_over() {
                     let detail = format!("this cluster is new, and grants nothing {UNTIL_OLDER_LEASES_END}");
-                    return Err(self.error_of(RequestError::Unavailable(detail.into())));
+                    return Err(self.error_of(RequestError::Unavailable(Cause::OlderLeases.with(detail))));
                 }
                 Ok(Attempt::Retry)
             }
@@ -273,14 +270,14 @@ impl Acquisition {
             RequestError::Stopped(detail) if self.requests.has_requested.load(Ordering::Acquire) => {
                 AcquireError::Stopped { detail }
             }
-            RequestError::Stopped(reason) => AcquireError::Stopped { detail: stopped_before(&reason) },
-            RequestError::Refused(detail) => AcquireError::Refused { name, detail },
-            RequestError::Unavailable(detail) => AcquireError::Unavailable { name, detail: detail.text },
-            RequestError::Unknown(detail) => {
-                AcquireError::Unknown { name, detail: detail.text, ttl: self.ttl }
+            RequestError::Stopped(reason) => {
+                AcquireError::Stopped { detail: Detail::already_stopped(&reason) }
             }
+            RequestError::Refused(detail) => AcquireError::Refused { name, detail },
+            RequestError::Unavailable(detail) => AcquireError::Unavailable { name, detail },
+            RequestError::Unknown(detail) => AcquireError::Unknown { name, detail, ttl: self.ttl },
             other @ RequestError::NotLeader { .. } => {
-                AcquireError::Unknown { name, detail: other.to_string(), ttl: self.ttl }
+                AcquireError::Unknown { name, detail: other.into(), ttl: self.ttl }
             }
         }
     }

@@ -155,7 +155,7 @@ impl ClusterHandle {
                 Err(RevokeError::AlreadyRevoked { name, to: to.clone() })
             }
             (Ok(Outcome::AlreadyRevoked), Some(_)) => {
-                let detail = "it has been revoked, by this call or by another one".to_owned();
+                let detail = "it has been revoked, by this call or by another one".into();
                 Err(RevokeError::Unknown { name, detail })
             }
             (Ok(Outcome::NoSuchWaiter), Some(to)) if *to == holder.agent => {
@@ -165,15 +165,13 @@ impl ClusterHandle {
             (Ok(Outcome::Revoked | Outcome::AlreadyRevoked), _) => Ok(true),
             (Ok(Outcome::NotHeld), _) => Ok(false),
             (Err(RequestError::Stopped(detail)), _) => Err(RevokeError::Stopped { detail }),
-            (Err(RequestError::Unavailable(detail)), _) => {
-                Err(RevokeError::Unavailable { name, detail: detail.text })
-            }
+            (Err(RequestError::Unavailable(detail)), _) => Err(RevokeError::Unavailable { name, detail }),
             (Err(RequestError::Refused(detail)), _) if !answer.repeated => {
                 Err(RevokeError::Refused { name, detail })
             }
-            (Err(failure), _) => Err(RevokeError::Unknown { name, detail: failure.to_string() }),
+            (Err(failure), _) => Err(RevokeError::Unknown { name, detail: failure.into() }),
             (Ok(other), _) => {
-                Err(RevokeError::Unknown { name, detail: format!("unexpected outcome: {other:?}") })
+                Err(RevokeError::Unknown { name, detail: format!("unexpected outcome: {other:?}").into() })
             }
         }
     }
@@ -240,7 +238,7 @@ impl ClusterHandle {
         match self.read(Call::set_memory_budget(bytes, seen)).await? {
             Outcome::MemoryBudgetSet => Ok(()),
             Outcome::Refused(error) => Err(MemberError::Refused { detail: error.to_string() }),
-            other => Err(MemberError::Unknown { detail: format!("unexpected outcome: {other:?}") }),
+            other => Err(MemberError::Unknown { detail: format!("unexpected outcome: {other:?}").into() }),
         }
     }
 }
@@ -253,8 +251,8 @@ impl From<RequestError> for MemberError {
             }
             RequestError::Refused(detail) => Self::Refused { detail },
             RequestError::Stopped(detail) => Self::Stopped { detail },
-            RequestError::Unknown(detail) => Self::Unknown { detail: detail.text },
-            other => Self::Unavailable { detail: other.to_string() },
+            RequestError::Unknown(detail) => Self::Unknown { detail },
+            other => Self::Unavailable { detail: other.into() },
         }
     }
 }

@@ -196,7 +196,9 @@ impl<'a> Attempts<'a> {
         let text = text.with_cause(&last_failure);
         let detail = match last_failure.cause {
             // A failure that has a remedy is no sign of a missing majority.
-            Cause::Other if text.remedy.is_none() => Cause::NoMajority.with(text.help(CHECK_THE_MAJORITY)),
+            Cause::Other | Cause::Starting | Cause::Rejected if text.remedy.is_none() => {
+                Cause::NoMajority.with(text.help(CHECK_THE_MAJORITY))
+            }
             // The leader has answered.
             Cause::OlderLeases => last_failure,
             cause => cause.with(text),

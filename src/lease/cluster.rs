@@ -392,7 +392,7 @@ impl From<RequestError> for ReadError {
         match failure {
             RequestError::Stopped(detail) => Self::Stopped { detail },
             RequestError::Refused(detail) => Self::Refused { detail },
-            other => Self::Unavailable { detail: other.to_string() },
+            other => Self::Unavailable { detail: other.into() },
         }
     }
 }

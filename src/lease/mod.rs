@@ -331,7 +331,7 @@ impl Lease {
             self.check()?;
             let unavailable = |failure: RequestError| RenewError::Unavailable {
                 name: self.name().clone(),
-                detail: failure.to_string(),
+                detail: failure.into(),
             };
             self.context.requester.check_running().map_err(unavailable)?;
             let sent = self.context.requester.clock().now();
@@ -439,10 +439,10 @@ impl Lease {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(RequestError::Refused(detail))) => Err(ReleaseError::Refused { name: name(), detail }),
             Ok(Err(failure)) => {
-                Err(ReleaseError::Unknown { name: name(), ttl: ttl(), detail: failure.to_string() })
+                Err(ReleaseError::Unknown { name: name(), ttl: ttl(), detail: failure.into() })
             }
             Err(_) => {
-                let detail = "the agent or client in this process has stopped".to_owned();
+                let detail = "the agent or client in this process has stopped".into();
                 Err(ReleaseError::Unknown { name: name(), ttl: ttl(), detail })
             }
         }

@@ -13,7 +13,7 @@ use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 use super::answer_times::UsualAnswers;
 use crate::{
     config::Timing,
-    rpc::{Call, Request, RequestError, Response, words::stopped_before},
+    rpc::{Call, Detail, Request, RequestError, Response},
     runtime::{BoxFuture, clock::Clock},
     types::{AgentName, ClusterId, NodeId, limits::ACQUIRES_IN_FLIGHT_MAX},
 };
@@ -81,12 +81,13 @@ pub(crate) trait Requester: Send + Sync + 'static {
     /// The error of a request that a stop has ended.
     fn stop_error(&self) -> RequestError {
         let reason = self.probe_dropped_runtime().map(str::to_owned).or_else(|| self.stop_reason());
-        RequestError::Stopped(reason.unwrap_or_else(|| "it is being stopped".to_owned()))
+        RequestError::Stopped(reason.unwrap_or_else(|| "it is being stopped".to_owned()).into())
     }
 
     /// Fails after a stop, with an error that promises no effect. So call it only before the first request of a public call.
     fn check_running(&self) -> Result<(), RequestError> {
-        self.stop_reason().map_or(Ok(()), |reason| Err(RequestError::Stopped(stopped_before(&reason))))
+        self.stop_reason()
+            .map_or(Ok(()), |reason| Err(RequestError::Stopped(Detail::already_stopped(&reason))))
     }
 
     /// Whether its agent takes several commands in one request.

@@ -218,7 +218,7 @@ impl Lease {
                 Err(TransferError::Lost(self.loss(LossReason::RenewalRejected)))
             }
             Err(RequestError::Stopped(detail)) => {
-                Err(TransferError::Stopped { name: self.name().clone(), detail })
+                Err(TransferError::Stopped { name: self.name().clone(), detail: detail.text })
             }
             Err(failure) => {
                 // This process may still hold the lease, but nothing renews it.

@@ -1,19 +1,11 @@
 //! [`RequestError`]: why a request failed. It is part of the wire format.
 //!
-//! A decision depends on the variant and on the [`Cause`], never on the text. For releases before format version 5, which send no
-//! cause, see `words.rs`.
+//! A decision depends on the variant and on the [`Cause`], never on the text.
 
-use std::fmt;
+use serde::{Deserialize, Serialize};
 
-use serde::{Deserialize, Deserializer, Serialize};
-
-use super::words;
-use crate::{
-    codec::{self, Since},
-    state_machine::BATCHES_VERSION,
-    transport::{CallError, NotSentReason, error::RejectionCode},
-    types::NodeId,
-};
+use super::cause::{Cause, Detail, only_text, with_cause};
+use crate::{transport::CallError, types::NodeId};
 
 /// Why a request failed. Each variant says whether it may have had an effect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -26,114 +18,26 @@ pub(crate) enum RequestError {
     },
     /// No effect: no leader was found in time.
     #[error("{0}")]
-    Unavailable(Detail),
+    Unavailable(#[serde(with = "with_cause")] Detail),
     /// It may have had an effect.
     #[error("{0}")]
-    Unknown(Detail),
+    Unknown(#[serde(with = "with_cause")] Detail),
     /// No effect, and a retry won't help.
     #[error("{0}")]
     Refused(String),
     /// No effect: the agent has stopped, or is stopping.
     #[error("{0}")]
-    Stopped(String),
+    Stopped(#[serde(with = "only_text")] Detail),
 }
 
-/// The text of a failure for people, and its cause for the program.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(crate) struct Detail {
-    pub(crate) text: String,
-    #[serde(with = "Since::<BATCHES_VERSION>")]
-    pub(crate) cause: Cause,
-}
-
-/// A cause on which a decision depends. Its number on the wire never changes.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "u8", into = "u8")]
-pub(crate) enum Cause {
-    /// Also one that only a later release knows.
-    #[default]
-    Other = 0,
-    /// An agent has too many requests.
-    Overloaded = 1,
-    /// An agent has too many connections.
-    TooManyConnections = 2,
-    /// One side doesn't accept the other's certificate or ticket.
-    Certificate = 3,
-    /// No leader has answered in time.
-    NoMajority = 4,
-    /// An agent has given up its leases in order to leave, and then could not.
-    LeasesReleased = 5,
-    /// The cluster works, and waits for the leases of an older one.
-    OlderLeases = 6,
-    /// The response belongs to another kind of request, so asking again won't help. Whoever gets it over the wire reads `Other`.
-    UnexpectedResponse = 255,
-}
-
-impl Cause {
-    const ON_THE_WIRE: [Self; 6] = [
-        Self::LeasesReleased,
-        Self::Overloaded,
-        Self::TooManyConnections,
-        Self::NoMajority,
-        Self::Certificate,
-        Self::OlderLeases,
-    ];
-
-    fn of_call(error: &CallError) -> Self {
-        match error {
-            CallError::NotSent { reason: NotSentReason::Busy, .. } => Self::Overloaded,
-            CallError::NotSent { reason: NotSentReason::Tls { .. }, .. } => Self::Certificate,
-            CallError::NotSent {
-                reason: NotSentReason::Rejected { code: RejectionCode::TooManyConnections, .. },
-                ..
-            } => Self::TooManyConnections,
-            _ => Self::Other,
+impl From<RequestError> for Detail {
+    fn from(failure: RequestError) -> Self {
+        match failure {
+            RequestError::Unavailable(detail)
+            | RequestError::Unknown(detail)
+            | RequestError::Stopped(detail) => detail,
+            RequestError::NotLeader { .. } | RequestError::Refused(_) => failure.to_string().into(),
         }
-    }
-
-    /// A failure with this cause. The text must have the cause's [`words`].
-    pub(crate) fn with(self, text: impl fmt::Display) -> Detail {
-        Detail { text: text.to_string(), cause: self }
-    }
-}
-
-impl From<u8> for Cause {
-    fn from(number: u8) -> Self {
-        Self::ON_THE_WIRE.into_iter().find(|cause| *cause as u8 == number).unwrap_or_default()
-    }
-}
-
-impl From<Cause> for u8 {
-    fn from(cause: Cause) -> Self {
-        cause as Self
-    }
-}
-
-impl<'de> Deserialize<'de> for Detail {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        #[derive(Deserialize)]
-        struct Sent(String, #[serde(with = "Since::<BATCHES_VERSION>")] Cause);
-        let Sent(text, cause) = Sent::deserialize(deserializer)?;
-        let cause = if codec::present_version() < BATCHES_VERSION { words::cause_in(&text) } else { cause };
-        Ok(Self { text, cause })
-    }
-}
-
-impl From<String> for Detail {
-    fn from(text: String) -> Self {
-        Self { text, cause: Cause::Other }
-    }
-}
-
-impl From<&str> for Detail {
-    fn from(text: &str) -> Self {
-        text.to_owned().into()
-    }
-}
-
-impl fmt::Display for Detail {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
     }
 }
 
@@ -152,6 +56,7 @@ impl From<&CallError> for RequestError {
 }
 
 impl RequestError {
+    /// The cause of a failure that may pass.
     pub(crate) fn cause(&self) -> Cause {
         match self {
             Self::Unavailable(detail) | Self::Unknown(detail) => detail.cause,
@@ -183,45 +88,68 @@ impl RequestError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{testing::golden, transport::error::BUSY};
+    use crate::{
+        codec::{self, FORMAT_VERSION},
+        rpc::{code, words::STILL_STARTING},
+        testing::golden,
+        transport::{
+            NotSentReason, RequestRefusal,
+            error::{BUSY, RejectionCode},
+        },
+    };
 
     fn sent_in(version: u8, error: &RequestError) -> RequestError {
         codec::decode(&codec::encode_for(version, error)).unwrap()
     }
 
     #[test]
-    fn older_releases_get_the_words_of_each_cause_and_their_words_give_the_cause() {
-        let too_many =
-            NotSentReason::Rejected { code: RejectionCode::TooManyConnections, text: String::new() };
+    fn failed_call_has_its_cause_and_the_words_that_release_0_1_8_looks_for() {
+        let rejected = |code| NotSentReason::Rejected { code, text: String::new() };
         for (reason, cause, words) in [
             (
                 NotSentReason::Busy,
                 Cause::Overloaded,
                 "the agent is overloaded: it is working on too many requests",
             ),
-            (too_many, Cause::TooManyConnections, "too many connections"),
+            (rejected(RejectionCode::TooManyConnections), Cause::TooManyConnections, "too many connections"),
+            (rejected(RejectionCode::Cluster), Cause::Rejected, "the agent there rejected the connection"),
             (NotSentReason::Tls { detail: String::new() }, Cause::Certificate, "no TLS connection: "),
             (NotSentReason::ShutDown, Cause::Other, ""),
         ] {
             let error = RequestError::from(&CallError::NotSent { address: "a:1".to_owned(), reason });
             assert!(error.cause() == cause && error.to_string().contains(words), "{error:?}");
-            assert_eq!([sent_in(4, &error), sent_in(5, &error)], [error.clone(), error]);
+            assert_eq!(sent_in(5, &error), error);
         }
     }
 
     #[test]
-    fn text_decides_nothing_from_format_5_on() {
-        let error = RequestError::Unavailable(format!("the lease {BUSY:?} is not free").into());
-        assert!(!sent_in(5, &error).is_overload());
+    fn starting_agent_is_known_by_its_code_and_only_from_release_0_1_8_by_its_words() {
+        let refusal = RequestRefusal::new(code::NOT_SERVING, "not yet");
+        let reworded = RequestError::from(&CallError::Refused { address: "a:1".to_owned(), refusal });
+        assert_eq!(sent_in(FORMAT_VERSION, &reworded).cause(), Cause::Starting);
+
+        let only_words = RequestError::Unavailable(format!("a:1: {STILL_STARTING}no founder").into());
+        assert_eq!(Detail::from(sent_in(5, &only_words)).waiting_for(), Some("no founder"));
+        assert_eq!(Detail::from(sent_in(FORMAT_VERSION, &only_words)).waiting_for(), None);
+    }
+
+    #[test]
+    fn text_decides_no_overload() {
+        assert!(!sent_in(5, &RequestError::Unavailable(BUSY.into())).is_overload());
         assert!(sent_in(5, &RequestError::Unavailable(Cause::Overloaded.with("other words"))).is_overload());
     }
 
     #[test]
-    fn causes_match_their_golden_file_and_an_unknown_one_is_no_error() {
-        let [first @ .., older_leases] =
-            Cause::ON_THE_WIRE.map(|cause| RequestError::Unknown(cause.with("x")));
-        golden::check("rpc/causes", &first);
-        golden::check("rpc/cause_older_leases", &older_leases);
-        assert_eq!(codec::decode(&[5, 1, b'x', 200]), Ok(Detail::from("x")));
+    fn causes_keep_their_numbers_and_an_unknown_one_is_no_error() {
+        use Cause::*;
+        let failure = |cause: Cause| RequestError::Unknown(cause.with("x"));
+        golden::check(
+            "rpc/causes",
+            &[LeasesReleased, Overloaded, TooManyConnections, NoMajority, Certificate].map(failure),
+        );
+        golden::check("rpc/cause_older_leases", &failure(OlderLeases));
+        for (number, cause) in [(7, Starting), (8, Rejected), (200, Other), (AlreadyStopped as u8, Other)] {
+            assert_eq!(codec::decode(&[5, 2, 1, b'x', number]), Ok(failure(cause)));
+        }
     }
 }

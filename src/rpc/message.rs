@@ -40,7 +40,7 @@ pub(crate) mod code {
     pub(crate) const NO_SUCH_METHOD: u16 = crate::transport::RequestRefusal::NO_SUCH_METHOD;
     /// The caller's role doesn't allow the request.
     pub(crate) const NOT_PERMITTED: u16 = 3;
-    /// The agent has not started yet, or is stopping.
+    /// The agent has not started yet. For a relay or a step of the bootstrap, it may also be stopping.
     pub(crate) const NOT_SERVING: u16 = 4;
     /// Raft refused the message.
     pub(crate) const CONSENSUS: u16 = 5;

@@ -1,6 +1,7 @@
 //! The requests that agents and clients send to agents, the responses, and the changes that watchers receive.
 
 mod call;
+mod cause;
 mod cluster_history;
 mod error;
 mod fleet;
@@ -20,7 +21,7 @@ pub(crate) mod words;
 pub(crate) use self::{
     call::{Call, JoinReply, Page, Responses, first_page},
     cluster_history::ClusterHistory,
-    error::{Cause, Detail, RequestError},
+    error::RequestError,
     fleet::{
         CHECK_DIRECTORY, InitReply, Introduction, KnownCluster, LeasesSince, MEET, OlderLeases, Standing,
         StartId, call_if_known,
@@ -34,6 +35,7 @@ pub(crate) use self::{
     watch_event::{Changes, Filter},
 };
 pub use self::{
+    cause::{Cause, Detail},
     health::ClusterHealth,
     past_event::{LeaveReason, PastEvent, PastEventKind},
     slowdown::Slowdown,

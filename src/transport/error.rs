@@ -9,13 +9,12 @@ use crate::types::{
     set_by, setting, text, user,
 };
 
-/// Older releases search the texts of errors for these words, so they must stay.
+/// Release 0.1.8 searches the texts of errors for these words, so they must stay (`rpc/words.rs`).
 pub(crate) const BUSY: &str = "the agent is overloaded: it is working on too many requests";
 /// The same.
-pub(crate) const TOO_MANY_CONNECTIONS: &str = "too many connections";
-
-/// Begins the text of [`NotSentReason::Rejected`].
-pub(crate) const REJECTED: &str = "the agent there rejected the connection";
+const TOO_MANY_CONNECTIONS: &str = "too many connections";
+/// The same.
+const REJECTED: &str = "the agent there rejected the connection";
 
 /// A handler's refusal of a request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

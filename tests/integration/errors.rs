@@ -8,6 +8,7 @@ use leasehold::{
     conformance::ConformanceError,
     errors::*,
     http::HttpError,
+    leases::Name,
     members::ClusterId,
     security::Role,
 };
@@ -35,7 +36,8 @@ fn every_error_type_converts_and_has_is_retryable() {
     let (module, _) = module.split_once("\n}").unwrap();
     let types =
         module.split(|c: char| !c.is_alphanumeric()).filter(|word| word.starts_with(char::is_uppercase));
-    let unchecked: Vec<&str> = types.filter(|name| !checked.contains(name)).collect();
+    let unchecked: Vec<&str> =
+        types.filter(|name| !checked.contains(name) && !["Cause", "Detail"].contains(name)).collect();
     assert!(unchecked.is_empty(), "add these to the list above: {unchecked:?}");
 }
 
@@ -92,4 +94,35 @@ fn error_of_an_optional_module_can_be_taken_out_again() {
     let converted = Error::from(HttpError::NoToken { address: ([192, 0, 2, 1], 80).into() });
     let Error::Other { error, .. } = converted else { panic!("{converted:?}") };
     assert!(matches!(error.downcast_ref(), Some(HttpError::NoToken { .. })));
+}
+
+#[test]
+fn rewording_a_message_changes_no_decision() {
+    let name = || Name::new("job").unwrap();
+    let texts = ["", "it was closed; the call had no effect", "this agent is still starting: no founder"];
+    for text in texts {
+        for (cause, was_sent) in [(Cause::AlreadyStopped, false), (Cause::Other, true)] {
+            let renewal = RenewError::Unavailable { name: name(), detail: cause.with(text) };
+            let decisions = [
+                AcquireError::Stopped { detail: cause.with(text) }.has_unknown_effect(),
+                MemberError::Stopped { detail: cause.with(text) }.has_unknown_effect(),
+                renewal.has_unknown_effect(),
+                renewal.is_retryable(),
+            ];
+            assert_eq!(decisions, [was_sent; 4], "{cause:?}: {text}");
+        }
+
+        for (cause, summary) in [
+            (Cause::Starting, "no agent is ready"),
+            (Cause::Rejected, "no agent at a:1 admitted"),
+            (Cause::Other, "no agent answered"),
+        ] {
+            let error =
+                ConnectError::Unreachable { addresses: vec!["a:1".to_owned()], detail: cause.with(text) };
+            assert!(error.to_string().starts_with(summary), "{cause:?}: {error}");
+
+            let read = ReadError::Unavailable { detail: cause.with(text) };
+            assert_eq!(read.waiting_for().is_some(), cause == Cause::Starting, "{cause:?}: {text}");
+        }
+    }
 }

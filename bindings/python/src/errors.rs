@@ -79,17 +79,15 @@ impl Failure {
 
     /// The failure of a leave that has ended the leases of other threads or tasks, before the library could count them.
     pub(crate) fn partial_leave(error: MemberError) -> Self {
-        match error {
-            MemberError::Refused { detail }
-            | MemberError::Unavailable { detail }
-            | MemberError::Unknown { detail } => {
-                let text = Diagnostic::of("leaving the cluster has failed halfway")
-                    .because(Diagnostic::new(detail))
-                    .detail("the agent has given up its leases, and goes on without them");
-                Self::Python(exceptions::UnknownEffect::new_err(message(text, SettingNames::Python)))
-            }
-            error => error.into(),
-        }
+        let cause = match error {
+            MemberError::Refused { detail } => Diagnostic::new(detail),
+            MemberError::Unavailable { detail } | MemberError::Unknown { detail } => Diagnostic::new(detail),
+            error => return error.into(),
+        };
+        let text = Diagnostic::of("leaving the cluster has failed halfway")
+            .because(cause)
+            .detail("the agent has given up its leases, and goes on without them");
+        Self::Python(exceptions::UnknownEffect::new_err(message(text, SettingNames::Python)))
     }
 
     pub(crate) fn not_acquired(text: impl Diagnose, holder: HolderInfo) -> Self {

@@ -3,11 +3,10 @@
 use std::{io, net::ToSocketAddrs as _, process::ExitCode};
 
 use leasehold::{
-    diagnostics::{Diagnose, Diagnostic, SettingNames, lacks_majority},
-    errors::{
-        AcquireError, ConfigError, ConfigFault, ConnectError, InitError, MemberError, ReadError,
-        RecoverError, RevokeError, StartError, StorageError,
-    },
+    AcquireError, ConfigError, ConfigFault, ConnectError, MemberError, ReadError, RecoverError, RevokeError,
+    StartError, StorageError,
+    diagnostics::{Diagnose, Diagnostic, SettingNames},
+    errors::{Cause, Detail, InitError},
     http::HttpError,
 };
 use rustix::io::Errno;
@@ -136,8 +135,8 @@ pub(crate) fn print_error(message: &str) {
 }
 
 /// A request's failure. If its `detail` says that the agents lack a majority, this program can say how to find the missing ones.
-fn with_status_remedy(error: impl Diagnose, detail: &str) -> Diagnostic {
-    if lacks_majority(detail) { error.diagnostic().help(SEE_STATUS) } else { error.diagnostic() }
+fn with_status_remedy(error: impl Diagnose, detail: &Detail) -> Diagnostic {
+    if detail.cause() == Cause::NoMajority { error.diagnostic().help(SEE_STATUS) } else { error.diagnostic() }
 }
 
 impl From<ConnectError> for CliError {
@@ -250,10 +249,14 @@ impl From<AcquireError> for CliError {
                     .help("wait longer (--wait), or check who holds it with `leasehold holder`"),
             ),
             AcquireError::Ttl(_) => Self::usage(error.diagnostic().ending_with(" (--ttl)")),
-            _ if error.is_wait_for_older_leases() => Self::with_exit_code(
-                UNAVAILABLE,
-                error.diagnostic().help("wait for that: `leasehold status` shows the time left"),
-            ),
+            AcquireError::Unavailable { detail, .. } | AcquireError::Unknown { detail, .. }
+                if detail.cause() == Cause::OlderLeases =>
+            {
+                Self::with_exit_code(
+                    UNAVAILABLE,
+                    error.diagnostic().help("wait for that: `leasehold status` shows the time left"),
+                )
+            }
             AcquireError::Unavailable { detail, .. } | AcquireError::Unknown { detail, .. } => {
                 Self::with_exit_code(UNAVAILABLE, with_status_remedy(&error, detail))
             }

@@ -110,7 +110,7 @@ fn refuse_for_founders(view: &MembershipView, node: NodeId, action: &str) -> Res
 }
 
 fn shutting_down() -> RequestError {
-    RequestError::Stopped("the agent is shutting down".to_owned())
+    RequestError::Stopped("the agent is shutting down".into())
 }
 
 impl MembershipManager {

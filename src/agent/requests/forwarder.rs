@@ -56,9 +56,7 @@ impl Forwarder {
         let response = addresses.call(transport, &peer, class, LEADER_REQUEST, payload, timeout).await;
         match codec::decode(&response.map_err(|error| RequestError::from(&error))?) {
             // The leader did nothing, and there will be a new one.
-            Ok(Response::Failed(RequestError::Stopped(detail))) => {
-                Err(RequestError::Unavailable(detail.into()))
-            }
+            Ok(Response::Failed(RequestError::Stopped(detail))) => Err(RequestError::Unavailable(detail)),
             Ok(response) => response.into_result(),
             Err(error) => {
                 Err(RequestError::Unknown(format!("the leader's response can't be decoded: {error}").into()))

@@ -123,7 +123,7 @@ impl LeaderRoute {
         timeout: Duration,
     ) -> Result<Response, RequestError> {
         if let Some(reason) = self.consensus.stop_reason() {
-            return Err(RequestError::Stopped(reason));
+            return Err(RequestError::Stopped(reason.into()));
         }
         let leader = leader.ok_or(RequestError::NotLeader { leader: None })?;
         if leader == self.node_id {

@@ -302,7 +302,7 @@ impl ReplicaHandler {
                 let changes = self.watches.wait_for_changes(filter, *after, timeout, catch_up);
                 match runtime::select2(changes, self.lifecycle.wait_until_stopped()).await {
                     Either::First(changes) => Response::Changes(changes),
-                    Either::Second(reason) => return Err(RequestError::Stopped(reason)),
+                    Either::Second(reason) => return Err(RequestError::Stopped(reason.into())),
                 }
             }
             Request::History { filter, since_unix_ms } => {

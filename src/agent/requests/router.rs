@@ -215,7 +215,7 @@ impl Requester for Router {
                     self.history.note_response(request, answer.result.as_ref());
                     answer
                 }
-                Either::Second(reason) => Answer::new(Err(RequestError::Stopped(reason)), true),
+                Either::Second(reason) => Answer::new(Err(RequestError::Stopped(reason.into())), true),
             }
         })
     }

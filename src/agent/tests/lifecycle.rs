@@ -16,7 +16,7 @@ fn running() -> Lifecycle {
 }
 
 fn stopped(reason: &str) -> Result<(), RequestError> {
-    Err(RequestError::Stopped(reason.to_owned()))
+    Err(RequestError::Stopped(reason.into()))
 }
 
 /// Ends a leave without success. Returns whether the node went on.

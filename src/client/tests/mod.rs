@@ -156,7 +156,7 @@ async fn client_stays_with_an_agent_that_answers() {
 #[tokio::test]
 async fn client_sends_the_same_request_to_the_next_agent_after_each_kind_of_failure() {
     let unavailable = || failed(RequestError::Unavailable("no leader".into()));
-    let stopped = || failed(RequestError::Stopped("disk full".to_owned()));
+    let stopped = || failed(RequestError::Stopped("disk full".into()));
     let (client, transport) = new_client([
         CallResult::NotSent,
         CallResult::Unknown,
@@ -189,7 +189,7 @@ async fn error_says_whether_the_request_may_have_had_an_effect() {
     assert_eq!(error(CallResult::Unknown).await, "unknown effect");
     assert_eq!(error(failed(RequestError::Unknown(String::new().into()))).await, "unknown effect");
     // The agent may have forwarded the request before it stopped.
-    assert_eq!(error(failed(RequestError::Stopped(String::new()))).await, "unknown effect");
+    assert_eq!(error(failed(RequestError::Stopped("".into()))).await, "unknown effect");
     assert_eq!(error(CallResult::Refused(code::MALFORMED)).await, "refused");
     assert_eq!(error(failed(RequestError::Refused(String::new()))).await, "refused");
 }

@@ -11,7 +11,7 @@ use super::Acquisition;
 use crate::{
     error::AcquireError,
     lease::cancel_on_drop::{CancelOnDrop, cancel_timeout},
-    rpc::RequestError,
+    rpc::{Cause, RequestError},
     runtime,
 };
 
@@ -25,7 +25,7 @@ impl Acquisition {
             None => reason,
             Some(failure @ RequestError::Stopped(_)) => self.error_of(failure),
             // It may still have the lease or its place in the queue. The reason promises that it has neither.
-            Some(failure) => self.error_of(RequestError::Unknown(failure.to_string().into())),
+            Some(failure) => self.error_of(RequestError::Unknown(failure.into())),
         }
     }
 
@@ -41,9 +41,13 @@ impl Acquisition {
             // It may have waited for the release of another lease.
             Err(_) if self.open_cancels.is_empty() => error,
             Err(_) => {
-                let detail =
+                let cause = match &error {
+                    AcquireError::Unavailable { detail, .. } => detail.cause,
+                    _ => Cause::Other,
+                };
+                let text =
                     format!("an earlier attempt of this call may still be in the queue; then: {error}");
-                self.error_of(RequestError::Unknown(detail.into()))
+                self.error_of(RequestError::Unknown(cause.with(text)))
             }
         }
     }

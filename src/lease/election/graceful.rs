@@ -126,7 +126,7 @@ impl Election {
                 }
                 (Some(output), _) if has_led => return Ok(output),
                 (_, Some(lost)) if is_stopping => {
-                    return Err(AcquireError::Stopped { detail: lost.to_string() });
+                    return Err(AcquireError::Stopped { detail: lost.to_string().into() });
                 }
                 (_, lost) => {
                     tracing::info!(

@@ -104,7 +104,9 @@ impl WorkerContext {
             }
             match request.acquire().await {
                 Ok(lease) => return Ok(lease),
-                Err(AcquireError::Stopped { detail }) => return Err(ShardError::Stopped { detail }),
+                Err(AcquireError::Stopped { detail }) => {
+                    return Err(ShardError::Stopped { detail: detail.text });
+                }
                 Err(AcquireError::Refused { detail, .. }) => return Err(self.refusal(detail)),
                 Err(error) if !error.is_retryable() => return Err(self.refusal(error.to_string())),
                 Err(error) => {

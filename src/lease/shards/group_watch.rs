@@ -97,7 +97,9 @@ impl<'a> GroupWatch<'a> {
         loop {
             match call.send(&**self.context.cluster.requester(), TIMEOUT).await.result {
                 Ok(reply) => return Ok(reply),
-                Err(RequestError::Stopped(detail)) => return Err(ShardError::Stopped { detail }),
+                Err(RequestError::Stopped(detail)) => {
+                    return Err(ShardError::Stopped { detail: detail.text });
+                }
                 Err(RequestError::Refused(detail)) => return Err(self.context.refusal(detail)),
                 Err(error) => {
                     let group = self.context.group.name();

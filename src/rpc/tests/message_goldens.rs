@@ -467,7 +467,7 @@ fn encoding_of_request_errors_matches_golden_files() {
         RequestError::Unavailable("no leader".into()),
         RequestError::Unknown("no answer".into()),
         RequestError::Refused("too many".to_owned()),
-        RequestError::Stopped("the disk is full".to_owned()),
+        RequestError::Stopped("the disk is full".into()),
     ];
     let goldens = check_all("error", all, |error| match error {
         RequestError::NotLeader { .. } => "not_leader",

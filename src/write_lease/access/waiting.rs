@@ -143,7 +143,7 @@ impl<'a> Wait<'a> {
             && let Some(within) = self.within
             && self.began.elapsed() >= within
         {
-            *detail = format!("at the end of a wait of {within:?}, {detail}");
+            detail.text = format!("at the end of a wait of {within:?}, {detail}");
         }
         Err(error.into())
     }

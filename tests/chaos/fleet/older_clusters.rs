@@ -5,8 +5,7 @@ use std::{rc::Rc, time::Duration};
 use leasehold::{
     ClusterHandle, Lease,
     chaos::{DnsConditions, NemesisOp},
-    errors::LossReason,
-    members::MemberRole,
+    errors::{AcquireError, Cause},
 };
 
 use super::harness::{CLIENT, Fleet, OTHER_CLIENT, Storage, TTL_MAX, tell};
@@ -93,7 +92,12 @@ fn founder_whose_clock_is_ahead_does_not_take_its_new_cluster_for_an_old_one() {
         fleet.sleep(10 * S).await;
         let refusal =
             leader.lease("orders.db").wait_at_most(S).acquire().await.expect_err("it grants too early");
-        assert!(refusal.is_wait_for_older_leases() && !refusal.to_string().contains("majority"), "{refusal}");
+        let waits = matches!(
+            &refusal,
+            AcquireError::Unavailable { detail, .. } | AcquireError::Unknown { detail, .. }
+                if detail.cause() == Cause::OlderLeases
+        );
+        assert!(waits && !refusal.to_string().contains("majority"), "{refusal}");
         let left = fleet.ready(1).await.cluster_health().await.unwrap().grants_in.unwrap();
         assert!(left > S && left < LONG_TTL, "{left:?}");
     });

@@ -57,7 +57,7 @@ impl TimeLimit<'_> {
     /// The error for an agent whose answer hasn't come in time.
     pub(super) fn silence(self) -> ReadError {
         let ms = json::milliseconds(self.total() + self.time_on_links());
-        ReadError::Unavailable { detail: format!("no answer within {ms} ms") }
+        ReadError::Unavailable { detail: format!("no answer within {ms} ms").into() }
     }
 
     /// A cluster with longer timeouts has a slower network.

@@ -1,0 +1,167 @@
+//! [`Detail`] and [`Cause`]: why a request failed, for people and for programs. They are part of the wire format.
+
+use std::{fmt, ops::Deref};
+
+use super::{code, words};
+use crate::transport::{CallError, NotSentReason, error::RejectionCode};
+
+/// Why a call failed: a text for people, and a [`Cause`] for programs. It dereferences to the text, which any release may reword.
+///
+/// ```
+/// use leasehold::errors::{AcquireError, Cause};
+///
+/// fn should_shed_load(error: &AcquireError) -> bool {
+///     matches!(error, AcquireError::Unavailable { detail, .. } if detail.cause() == Cause::Overloaded)
+/// }
+/// ```
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Detail {
+    pub(crate) text: String,
+    pub(crate) cause: Cause,
+}
+
+/// The cause in a [`Detail`]. The variant of the error says whether the call may have had an effect.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Cause {
+    /// None of the others, or one that only a later release knows.
+    Other = 0,
+    /// An agent has too many requests.
+    Overloaded = 1,
+    /// An agent has too many connections.
+    TooManyConnections = 2,
+    /// One side doesn't accept the other's certificate or ticket.
+    Certificate = 3,
+    /// No leader has answered in time, and nothing else explains that.
+    NoMajority = 4,
+    /// An agent has given up its leases in order to leave, and then could not.
+    LeasesReleased = 5,
+    /// The cluster works, and waits for the leases of an older one.
+    OlderLeases = 6,
+    /// The asked agent is still starting.
+    Starting = 7,
+    /// An agent has rejected the connection, for example because of its cluster name.
+    Rejected = 8,
+    /// The agent or client of this process had stopped before the call, so nothing was sent.
+    AlreadyStopped = 254,
+    /// The response belongs to another kind of request, so asking again won't help.
+    UnexpectedResponse = 255,
+}
+
+impl Cause {
+    /// Their numbers never change. Whoever gets another cause over the wire reads `Other`.
+    const ON_THE_WIRE: [Self; 8] = [
+        Self::LeasesReleased,
+        Self::Overloaded,
+        Self::TooManyConnections,
+        Self::NoMajority,
+        Self::Certificate,
+        Self::OlderLeases,
+        Self::Starting,
+        Self::Rejected,
+    ];
+
+    pub(crate) fn of_call(error: &CallError) -> Self {
+        match error {
+            CallError::NotSent { reason, .. } => match reason {
+                NotSentReason::Busy => Self::Overloaded,
+                NotSentReason::Tls { .. } => Self::Certificate,
+                NotSentReason::Rejected { code: RejectionCode::TooManyConnections, .. } => {
+                    Self::TooManyConnections
+                }
+                NotSentReason::Rejected { .. } => Self::Rejected,
+                _ => Self::Other,
+            },
+            CallError::Refused { refusal, .. } if refusal.code == code::NOT_SERVING => Self::Starting,
+            _ => Self::Other,
+        }
+    }
+
+    /// A failure with this cause and this text.
+    #[must_use]
+    pub fn with(self, text: impl fmt::Display) -> Detail {
+        Detail { text: text.to_string(), cause: self }
+    }
+}
+
+impl Detail {
+    /// The cause, which stays the same if the text is reworded.
+    #[must_use]
+    pub fn cause(&self) -> Cause {
+        self.cause
+    }
+
+    /// Nothing was sent, because the agent or client had stopped for this reason.
+    pub(crate) fn already_stopped(reason: &str) -> Self {
+        Cause::AlreadyStopped.with(format_args!("{reason}; the call had no effect"))
+    }
+
+    /// What the agent waits for, if it is still starting.
+    pub(crate) fn waiting_for(&self) -> Option<&str> {
+        (self.cause == Cause::Starting).then(|| words::after_still_starting(&self.text).unwrap_or(&self.text))
+    }
+}
+
+/// With [`Cause::Other`].
+impl From<String> for Detail {
+    fn from(text: String) -> Self {
+        Self { text, cause: Cause::Other }
+    }
+}
+
+/// With [`Cause::Other`].
+impl From<&str> for Detail {
+    fn from(text: &str) -> Self {
+        text.to_owned().into()
+    }
+}
+
+impl Deref for Detail {
+    type Target = str;
+
+    fn deref(&self) -> &str {
+        &self.text
+    }
+}
+
+impl fmt::Display for Detail {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+/// The encoding of a detail with its cause.
+pub(super) mod with_cause {
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    use super::{Cause, Detail, words};
+    use crate::{codec::Since, state_machine::BATCHES_VERSION};
+
+    #[derive(Serialize, Deserialize)]
+    struct Sent(String, #[serde(with = "Since::<BATCHES_VERSION>")] u8);
+
+    pub(crate) fn serialize<S: Serializer>(detail: &Detail, serializer: S) -> Result<S::Ok, S::Error> {
+        Sent(detail.text.clone(), detail.cause as u8).serialize(serializer)
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Detail, D::Error> {
+        let Sent(text, number) = Sent::deserialize(deserializer)?;
+        let known = Cause::ON_THE_WIRE.into_iter().find(|cause| *cause as u8 == number);
+        Ok(Detail { cause: known.unwrap_or_else(|| words::unsent_cause(&text)), text })
+    }
+}
+
+/// The encoding of a detail whose cause only counts in its own process.
+pub(super) mod only_text {
+    use serde::{Deserialize as _, Deserializer, Serializer};
+
+    use super::Detail;
+
+    pub(crate) fn serialize<S: Serializer>(detail: &Detail, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(detail)
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Detail, D::Error> {
+        String::deserialize(deserializer).map(Detail::from)
+    }
+}

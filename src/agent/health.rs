@@ -6,7 +6,7 @@ use super::{
     context::NodeContext, lessor::Lessor, membership::manager::MembershipManager, requests::router::Router,
 };
 use crate::{
-    rpc::{Call, ClusterHealth, RequestError},
+    rpc::{ClusterHealth, RequestError},
     types::NodeId,
 };
 
@@ -63,15 +63,7 @@ impl HealthReporter<'_> {
         let NodeContext { settings, consensus, transport, .. } = self.context;
         let within = settings.timing.election_timeout_max + ROUND_TRIPS * consensus.round_trip();
         let address = consensus.address_of(leader).ok_or_else(ClusterHealth::unknown)?;
-        if let Some(health) = ClusterHealth::ask(&**transport, &address, true, within).await? {
-            return Ok(health);
-        }
-        // The leader has an older release. All members are told of the leases of an older cluster.
-        let members = self.router.leader().call(&Call::members(), within).await?;
-        Ok(ClusterHealth {
-            grants_in: self.grants_in(),
-            ..ClusterHealth::of_members(&members, &self.router.status())?
-        })
+        ClusterHealth::ask(&**transport, &address, true, within).await
     }
 
     fn grants_in(&self) -> Option<Duration> {

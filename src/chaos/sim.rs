@@ -335,7 +335,8 @@ impl Sim {
         self.cluster().configure(agent, Rc::new(change));
     }
 
-    /// Starts the agent as a release that knows the format versions up to this one, from its next start on.
+    /// Starts the agent as a release that knows the format versions up to this one, from its next start on. Below 5, it only
+    /// talks to agents with the same version, which is enough to write old data.
     #[cfg(feature = "test-support")]
     pub fn set_format_version(&self, agent: usize, version: u8) {
         self.cluster().set_format_version(agent, version);

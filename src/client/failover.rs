@@ -34,7 +34,7 @@ use std::{
     future::Future,
     pin::Pin,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -53,7 +53,7 @@ use crate::{
     expiry::holder::LossReason,
     lease::{Answer, AnswerTimes, Renewer, Requester, UsualAnswers, try_ask_once},
     rpc::{Call, Request, RequestError, Response},
-    runtime::{self, BoxFuture, Either, Stopwatch, Tasks, clock::Clock, lock, watch},
+    runtime::{self, BoxFuture, Either, Tasks, clock::Clock, watch},
     state_machine::Outcome,
     transport::{CallError, Security},
     types::{AgentName, ClusterId, NodeId, Role},
@@ -62,8 +62,6 @@ use crate::{
 const CLOSED: &str = "the client was closed";
 /// How long a closing client waits for the next answer to its releases, unless changes usually take half of that or more.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
-/// After an agent has refused a batch, as one of release 0.1.1 does, requests are sent alone for this time.
-const WITHOUT_BATCHES: Duration = Duration::from_secs(10);
 
 /// See the module's documentation.
 pub(super) struct FailoverClient {
@@ -80,8 +78,6 @@ pub(super) struct FailoverClient {
     answer_times: AnswerTimes,
     capacity: ReservedCapacity,
     limit: ConcurrencyLimit,
-    /// Since an agent has last refused a batch.
-    batch_refused: Mutex<Option<Stopwatch>>,
     clock: Arc<dyn Clock>,
     /// These tasks run until the client is closed.
     tasks: Tasks,
@@ -117,7 +113,6 @@ impl FailoverClient {
             answer_times: AnswerTimes::default(),
             capacity: ReservedCapacity::default(),
             limit: ConcurrencyLimit::default(),
-            batch_refused: Mutex::default(),
             clock,
             tasks,
             lease_tasks: Tasks::new(),
@@ -255,10 +250,6 @@ impl Requester for FailoverClient {
 
     fn probe_dropped_runtime(&self) -> Option<&'static str> {
         self.tasks.probe_dropped_runtime()
-    }
-
-    fn takes_batches(&self) -> bool {
-        lock(&self.batch_refused).is_none_or(|since| since.elapsed() > WITHOUT_BATCHES)
     }
 
     fn acquires_max(&self) -> usize {

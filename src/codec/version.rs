@@ -18,7 +18,8 @@
 //! # Changing a format
 //!
 //! 1. If `FORMAT_VERSION` is still that of the last release, increase it, and mention it in the changelog.
-//!    `OLDEST_FORMAT_VERSION` stays 1. Versions 2 and 3 belong to builds before 0.1.0, and are never used again.
+//!    `OLDEST_FORMAT_VERSION` stays 1. Versions 2 and 3 belong to builds before 0.1.0, and are never used again. The handshake
+//!    has its own minimum, the version of the last release.
 //! 2. Add a field with `#[serde(with = "Since::<6>")]`, where 6 is the new version, or append a variant. The default of the
 //!    field must mean what the old release does. Don't change or remove anything: add a new field instead.
 //! 3. Use a new field of stored data, a new variant, a new rule or a new limit only where `LeaseTable::version()` is at least

@@ -90,11 +90,6 @@ pub(crate) trait Requester: Send + Sync + 'static {
             .map_or(Ok(()), |reason| Err(RequestError::Stopped(Detail::already_stopped(&reason))))
     }
 
-    /// Whether its agent takes several commands in one request.
-    fn takes_batches(&self) -> bool {
-        true
-    }
-
     /// How many acquires it should send at a time.
     fn acquires_max(&self) -> usize {
         ACQUIRES_IN_FLIGHT_MAX

@@ -10,8 +10,6 @@
 //!
 //! **The first probe of a new leader is also a heartbeat for openraft.** Otherwise an old leader that hears only this probe would go
 //! on leading in openraft, and could never start an election.
-//!
-//! Members of release 0.1.1 and older refuse probes. That still shows that they are there.
 
 use bytes::Bytes;
 
@@ -24,7 +22,7 @@ use crate::{
     codec,
     config::timers::MEASURED_DELAY_MAX,
     runtime::injected_bug::injected,
-    transport::{CallError, ConnectionClass, Peer, RequestRefusal},
+    transport::{ConnectionClass, Peer},
     types::NodeId,
 };
 
@@ -42,9 +40,6 @@ impl Consensus {
                 addresses.call(&*transport, &to, ConnectionClass::Control, PROBE, payload.into(), within);
             let reply = match call.await {
                 Ok(reply) => codec::decode(&reply).ok(),
-                Err(CallError::Refused { refusal, .. }) if refusal.code == RequestRefusal::NO_SUCH_METHOD => {
-                    None
-                }
                 Err(_) => return elections.lock().peers.note_lost_probe(member, sent),
             };
             elections.note_answer(|elections, now| elections.peers.note_probe(now, member, sent, reply));

@@ -4,9 +4,8 @@
 //! response belongs to which request. So a caller gets the value that it has asked for, or a [`RequestError`].
 
 use super::{
-    BatchedRequest, Cause, Changes, DirectoryEvidence, DirectoryState, Filter, InitReply, Introduction,
-    MemberReport, OlderLeases, PastEvent, QueueStatus, RenewResult, Request, RequestError, Response,
-    StatusReport,
+    BatchedRequest, Cause, Changes, Filter, InitReply, Introduction, MemberReport, OlderLeases, PastEvent,
+    QueueStatus, RenewResult, Request, RequestError, Response, StatusReport,
 };
 use crate::{
     config::Timing,
@@ -192,10 +191,6 @@ impl Call<()> {
             Response::Done => JoinReply::Registered,
             Response::DirectoryChecked(_) => JoinReply::Superseded
         )
-    }
-
-    pub(crate) fn check_directory(state: DirectoryState) -> Call<DirectoryEvidence> {
-        call!(Request::CheckDirectory(state), Response::DirectoryChecked(evidence) => evidence)
     }
 
     pub(crate) fn remove_self(node: NodeId) -> Self {

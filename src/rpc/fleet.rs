@@ -3,22 +3,20 @@
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize};
 
-use super::{code, query::call_unless_refused};
 use crate::{
     codec::Since,
     config::Timing,
     raft::Member,
-    transport::{CallError, Method, Transport},
+    transport::Method,
     types::{ClusterId, NodeId, Token},
 };
 
 /// [`Request::Meet`](super::Request::Meet) with a [`Standing`] in its answer. The question has the caller's address and cluster.
-/// Release 0.1.3 and older ones refuse it, so it needs no format version.
 pub(crate) const MEET: Method = Method(25);
-/// The same for [`Request::CheckDirectory`](super::Request::CheckDirectory) with the caller's [`StartId`]. The answer is the evidence, or
-/// the reason why there is none.
+/// Asks a member whether it knows a later state of the caller's data directory. The question has the caller's [`StartId`] and that
+/// state. The answer is the evidence, or the reason why there is none.
 pub(crate) const CHECK_DIRECTORY: Method = Method(26);
 
 /// An agent, as it describes itself to any other one.
@@ -33,7 +31,7 @@ pub(crate) struct Introduction {
     /// The number of agents with which it forms a cluster by itself.
     pub(crate) expect: Option<u64>,
     /// Its listed hosts, whether it is ready to form a cluster, or the newcomers that it has met. Read it only through
-    /// `agent/forming/belonging/listed.rs`, which names each meaning. With a cluster, release 0.1.1 sends none.
+    /// `agent/forming/belonging/listed.rs`, which names each meaning.
     pub(crate) listed: Option<Vec<String>>,
     /// The cluster that it belongs to, or has promised to join.
     pub(crate) cluster: Option<KnownCluster>,
@@ -43,7 +41,7 @@ pub(crate) struct Introduction {
     /// Whether it knows that its cluster has not stood still unnoticed (`agent/fleet/reopening.rs`).
     #[serde(with = "Since::<6>")]
     pub(crate) is_continuous: bool,
-    /// The answer to [`MEET`] has it beside the introduction. `None` from release 0.1.3 and older ones.
+    /// The answer to [`MEET`] has it beside the introduction. `None` in the answer to `Request::Meet`.
     #[serde(skip)]
     pub(crate) standing: Option<Standing>,
 }
@@ -62,19 +60,6 @@ pub(crate) struct Standing {
     pub(crate) is_forming: bool,
     /// Whether its cluster has a leader, but would still give way to an older one. Then [`KnownCluster::has_leader`] is false.
     pub(crate) is_provisional: bool,
-}
-
-/// Calls [`MEET`] or [`CHECK_DIRECTORY`] once. `None` if the agent has an older release. Cancel-safe.
-pub(crate) async fn call_if_known<Q: Serialize + Sync, R: DeserializeOwned>(
-    transport: &dyn Transport,
-    address: &str,
-    method: Method,
-    question: &Q,
-    within: Duration,
-) -> Result<Option<R>, CallError> {
-    // It takes an unknown method for one of Raft, which it serves only after its start.
-    let unknown = [code::NO_SUCH_METHOD, code::NOT_SERVING];
-    call_unless_refused(transport, address, method, question, within, &unknown).await
 }
 
 /// A cluster, as one agent knows it.

@@ -37,7 +37,7 @@ pub(crate) mod code {
     /// The request can't be decoded.
     pub(crate) const MALFORMED: u16 = 1;
     /// This version doesn't know the method.
-    pub(crate) const NO_SUCH_METHOD: u16 = crate::transport::RequestRefusal::NO_SUCH_METHOD;
+    pub(crate) const NO_SUCH_METHOD: u16 = 2;
     /// The caller's role doesn't allow the request.
     pub(crate) const NOT_PERMITTED: u16 = 3;
     /// The agent has not started yet. For a relay or a step of the bootstrap, it may also be stopping.
@@ -158,7 +158,7 @@ pub(crate) enum Request {
     Promote { node: NodeId },
     /// Removes an unreachable member.
     Remove { node: NodeId },
-    /// Asks a member whether it knows a later state of the sender's data directory. Needs the role `member`.
+    /// Only keeps its position. Agents call [`CHECK_DIRECTORY`](super::CHECK_DIRECTORY).
     CheckDirectory(DirectoryState),
     /// Expires leases and waiters now, because the process that had them has ended. An agent of release 0.1.8 needs the role
     /// `member` for it, and answers before they have ended.
@@ -424,7 +424,7 @@ pub(crate) enum Response {
     Done,
     /// The response to `Members`.
     Members(Vec<MemberReport>),
-    /// The response to `CheckDirectory`, and to a `Join` of a member that has been started again since.
+    /// The response to a `Join` of a member that has been started again since.
     DirectoryChecked(DirectoryEvidence),
     /// The response to `History`: the latest events, in order.
     History {

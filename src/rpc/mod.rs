@@ -24,14 +24,14 @@ pub(crate) use self::{
     error::RequestError,
     fleet::{
         CHECK_DIRECTORY, InitReply, Introduction, KnownCluster, LeasesSince, MEET, OlderLeases, Standing,
-        StartId, call_if_known,
+        StartId,
     },
     member_calls::{MEMBER_REQUEST, MEMBER_SLOWDOWNS},
     message::{
         BOOTSTRAP, BatchedRequest, DISCOVERY_NAMES, DirectoryEvidence, DirectoryState, LEADER_REQUEST,
         QueueStatus, REQUEST, RenewRejection, RenewResult, Request, Response, TimedRequest, code,
     },
-    query::{MemberProfile, QUERY, Query, QueryReply},
+    query::{MemberProfile, QUERY, Query, QueryReply, call_method},
     watch_event::{Changes, Filter},
 };
 pub use self::{

@@ -1,12 +1,12 @@
-//! [`Query`]: the questions that release 0.1.1 and older ones don't know. They have a method of their own, which those refuse, so
-//! they need no new format version. Append variants, never move or remove one.
+//! [`Query`]: questions with a method of their own. An agent refuses one that it can't decode, so a new one needs no format version.
+//! Append variants, never move or remove one.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::{ClusterHealth, RequestError, Slowdown, code};
+use super::{Cause, ClusterHealth, RequestError, Slowdown};
 use crate::{
     codec,
     state_machine::HolderInfo,
@@ -17,22 +17,19 @@ use crate::{
 /// A [`Query`] to any agent.
 pub(crate) const QUERY: Method = Method(20);
 
-/// An older agent takes an unknown method for one of Raft, which a client may not call. And it can't decode a later variant.
-const UNKNOWN: [u16; 3] = [code::NO_SUCH_METHOD, code::NOT_PERMITTED, code::MALFORMED];
-
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Query {
     /// Asks an agent what it finds slow.
     Slowdowns,
     /// Asks for the lease that this id holds. Linearizable. Needs the role `member`.
     Lease(LeaseId),
-    /// Asks how safe the cluster is. An agent forwards it to its leader, once. Since release 0.1.4.
+    /// Only keeps its position.
     Health { is_forwarded: bool },
-    /// The same, with the fields that the encoding of [`ClusterHealth`] lacks. Since release 0.1.7.
+    /// The same.
     HealthWithRisks { is_forwarded: bool },
-    /// Asks a member for its [`MemberProfile`]. Needs the role `member`. Since release 0.1.7.
+    /// Asks a member for its [`MemberProfile`]. Needs the role `member`.
     Profile,
-    /// As [`HealthWithRisks`](Self::HealthWithRisks), with the zones. Since release 0.1.8.
+    /// Asks how safe the cluster is. An agent forwards it to its leader, once.
     HealthWithZones { is_forwarded: bool },
 }
 
@@ -40,13 +37,16 @@ pub(crate) enum Query {
 pub(crate) enum QueryReply {
     Slowdowns(Vec<Slowdown>),
     Lease(Result<Option<(Name, HolderInfo)>, RequestError>),
+    /// Only for the failure of [`Query::HealthWithZones`].
     Health(Result<ClusterHealth, RequestError>),
+    /// Only keeps its position.
     HealthWithRisks {
         health: ClusterHealth,
         survives_zone_loss: Option<bool>,
         warnings: Vec<String>,
     },
     Profile(MemberProfile),
+    /// With the fields that the encoding of [`ClusterHealth`] lacks.
     HealthWithZones {
         health: ClusterHealth,
         survives_zone_loss: Option<bool>,
@@ -57,11 +57,9 @@ pub(crate) enum QueryReply {
 }
 
 impl QueryReply {
-    /// The reply to [`Query::HealthWithRisks`].
-    pub(crate) fn with_risks(health: Result<ClusterHealth, RequestError>) -> Self {
-        let Ok(mut health) = health else { return Self::Health(health) };
-        let warnings = std::mem::take(&mut health.warnings);
-        Self::HealthWithRisks { survives_zone_loss: health.survives_zone_loss.take(), warnings, health }
+    /// The failure of a query that has got the reply to another one.
+    pub(crate) fn unexpected() -> RequestError {
+        RequestError::Unavailable(Cause::UnexpectedResponse.with("the reply belongs to another question"))
     }
 
     /// The reply to [`Query::HealthWithZones`].
@@ -86,81 +84,63 @@ pub(crate) struct MemberProfile {
 }
 
 impl MemberProfile {
-    /// Asks on the connection for Raft, so that a new leader opens no second one to each member. `None` if the member has an older
-    /// release.
+    /// Asks on the connection for Raft, so that a new leader opens no second one to each member.
     pub(crate) async fn ask(
         transport: &dyn Transport,
         address: &str,
         node: NodeId,
         within: Duration,
-    ) -> Result<Option<Self>, CallError> {
+    ) -> Option<Self> {
         let to = Peer { address: address.to_owned(), node: Some(node) };
-        match call_peer(transport, to, ConnectionClass::Control, QUERY, &Query::Profile, within, &UNKNOWN)
-            .await?
-        {
-            Some(QueryReply::Profile(profile)) => Ok(Some(profile)),
-            _ => Ok(None),
+        match call_peer(transport, to, ConnectionClass::Control, QUERY, &Query::Profile, within).await {
+            Ok(QueryReply::Profile(profile)) => Some(profile),
+            _ => None,
         }
     }
 }
 
 impl ClusterHealth {
-    /// Asks the agent at this address for as much as its release tells. `None` if it has release 0.1.3 or an older one.
+    /// Asks the agent at this address, once.
     pub(crate) async fn ask(
         transport: &dyn Transport,
         address: &str,
         is_forwarded: bool,
         within: Duration,
-    ) -> Result<Option<Self>, RequestError> {
-        for query in [
-            Query::HealthWithZones { is_forwarded },
-            Query::HealthWithRisks { is_forwarded },
-            Query::Health { is_forwarded },
-        ] {
-            match query.ask(transport, address, within).await.map_err(|error| RequestError::from(&error))? {
-                Some(QueryReply::HealthWithZones {
-                    health,
-                    survives_zone_loss,
-                    warnings,
-                    zones,
-                    zone_votes,
-                }) => {
-                    return Ok(Some(Self { survives_zone_loss, zones, zone_votes, warnings, ..health }));
-                }
-                Some(QueryReply::HealthWithRisks { health, survives_zone_loss, warnings }) => {
-                    return Ok(Some(Self { survives_zone_loss, warnings, ..health }));
-                }
-                Some(QueryReply::Health(health)) => return health.map(Some),
-                _ => {}
+    ) -> Result<Self, RequestError> {
+        match (Query::HealthWithZones { is_forwarded }).ask(transport, address, within).await? {
+            QueryReply::HealthWithZones { health, survives_zone_loss, warnings, zones, zone_votes } => {
+                Ok(Self { survives_zone_loss, zones, zone_votes, warnings, ..health })
             }
+            QueryReply::Health(Err(failure)) => Err(failure),
+            _ => Err(QueryReply::unexpected()),
         }
-        Ok(None)
     }
 }
 
 impl Query {
-    /// Asks the agent at this address, once. `None` if it has an older release.
+    /// Asks the agent at this address, once.
     pub(crate) async fn ask(
         self,
         transport: &dyn Transport,
         address: &str,
         within: Duration,
-    ) -> Result<Option<QueryReply>, CallError> {
-        call_unless_refused(transport, address, QUERY, &self, within, &UNKNOWN).await
+    ) -> Result<QueryReply, RequestError> {
+        call_method(transport, address, QUERY, &self, within)
+            .await
+            .map_err(|error| RequestError::from(&error))
     }
 }
 
-/// Calls a method once, and decodes its answer. `None` if the agent refuses it with one of these codes. Cancel-safe.
-pub(super) async fn call_unless_refused<Q: Serialize + Sync, R: DeserializeOwned>(
+/// Calls a method once, and decodes its answer. Cancel-safe.
+pub(crate) async fn call_method<Q: Serialize + Sync, R: DeserializeOwned>(
     transport: &dyn Transport,
     address: &str,
     method: Method,
     question: &Q,
     within: Duration,
-    codes: &[u16],
-) -> Result<Option<R>, CallError> {
+) -> Result<R, CallError> {
     let to = Peer { address: address.to_owned(), node: None };
-    call_peer(transport, to, ConnectionClass::Request, method, question, within, codes).await
+    call_peer(transport, to, ConnectionClass::Request, method, question, within).await
 }
 
 async fn call_peer<Q: Serialize + Sync, R: DeserializeOwned>(
@@ -170,15 +150,11 @@ async fn call_peer<Q: Serialize + Sync, R: DeserializeOwned>(
     method: Method,
     question: &Q,
     within: Duration,
-    codes: &[u16],
-) -> Result<Option<R>, CallError> {
+) -> Result<R, CallError> {
     let encode_for = |version| Bytes::from(codec::encode_for(version, question));
-    match transport.call_versioned(&to, class, method, Payload::new(&encode_for), within).await {
-        Ok(reply) => codec::decode(&reply).map(Some).map_err(|error| CallError::Unknown {
-            address: to.address,
-            reason: NoResponseReason::Failed { detail: error.to_string() },
-        }),
-        Err(CallError::Refused { refusal, .. }) if codes.contains(&refusal.code) => Ok(None),
-        Err(error) => Err(error),
-    }
+    let reply = transport.call_versioned(&to, class, method, Payload::new(&encode_for), within).await?;
+    codec::decode(&reply).map_err(|error| CallError::Unknown {
+        address: to.address,
+        reason: NoResponseReason::Failed { detail: error.to_string() },
+    })
 }

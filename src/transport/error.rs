@@ -27,8 +27,6 @@ pub(crate) struct RequestRefusal {
 }
 
 impl RequestRefusal {
-    /// The code of a handler that doesn't know the method, because it has an older release.
-    pub(crate) const NO_SUCH_METHOD: u16 = 2;
     /// It is never sent.
     const BUSY: u16 = u16::MAX - 1;
 

@@ -26,7 +26,7 @@ use super::{
     error::{NotSentReason, RejectionCode, describe_cluster_mismatch, sanitize},
 };
 use crate::{
-    codec::{self, OLDEST_FORMAT_VERSION},
+    codec,
     types::{AgentName, ClusterId, ClusterName, NodeId, Rights, limits::HANDSHAKE_BYTES_MAX, user},
 };
 
@@ -104,16 +104,19 @@ fn encode_message(kind: u8, versions: &RangeInclusive<u16>, body: &[u8]) -> Vec<
     bytes
 }
 
-/// The format versions that a program supports if it knows `newest`.
+/// The format version of release 0.1.8. Stored data, and single messages on such a connection, may have an older one.
+const OLDEST_PEER_VERSION: u8 = 5;
+
+/// The format versions that a program supports if it knows `newest`. A simulated program that writes old data only meets its own kind.
 fn supported_versions(newest: u8) -> RangeInclusive<u16> {
-    OLDEST_FORMAT_VERSION.into()..=newest.into()
+    OLDEST_PEER_VERSION.min(newest).into()..=newest.into()
 }
 
 /// The newest version that both sides support.
 fn common_version(ours: &RangeInclusive<u16>, theirs: &RangeInclusive<u16>) -> Option<u8> {
     let version = *ours.end().min(theirs.end());
     let is_common = ours.contains(&version) && theirs.contains(&version);
-    u8::try_from(version).ok().filter(|version| is_common && !codec::is_retired(*version))
+    u8::try_from(version).ok().filter(|_| is_common)
 }
 
 /// The fields of a hello or a welcome.
@@ -316,13 +319,6 @@ pub(super) fn check_hello(
     // Checked before the fields, which may have another meaning in other versions.
     let versions = supported_versions(ours.version);
     let Some(version) = common_version(&versions, &header.versions) else {
-        if u8::try_from(*header.versions.end()).is_ok_and(codec::is_retired) {
-            let theirs = header.versions.end();
-            let text = format!(
-                "the caller has format version {theirs}, so it is older than release 0.1.0; upgrade it"
-            );
-            return reject(RejectionCode::Version, text);
-        }
         return reject(
             RejectionCode::Version,
             format!(
@@ -406,20 +402,11 @@ pub(super) fn check_reply(
     }
     let (start, chosen) = (*header.versions.start(), *header.versions.end());
     let is_offered = start == chosen && supported_versions(ours.version).contains(&chosen);
-    let Some(version) =
-        u8::try_from(chosen).ok().filter(|version| is_offered && !codec::is_retired(*version))
-    else {
-        let is_old = u8::try_from(chosen).is_ok_and(codec::is_retired);
-        let advice = if is_old {
-            "; it is older than release 0.1.0, so its cluster needs `leasehold migrate`"
-        } else {
-            ""
-        };
-        return Err(failed(format!("it chose format version {chosen}, which was not offered{advice}")));
+    let Some(version) = u8::try_from(chosen).ok().filter(|_| is_offered) else {
+        return Err(failed(format!("it chose format version {chosen}, which was not offered")));
     };
     let fields = Fields::decode(body).map_err(|error| failed(error.0))?;
     let Some(agent) = fields.agent else { return Err(failed("the agent's name is missing".to_owned())) };
-    // An older release doesn't check it.
     check_cluster_name((ours.role, ours.cluster_name.as_ref()), fields.cluster_name.as_ref())
         .map_err(|HandshakeRejection { code, text }| NotSentReason::Rejected { code, text })?;
     // The other side has checked this too. Mixing two clusters would destroy data, so both sides check it.

@@ -11,7 +11,7 @@ use leasehold::{
 use crate::{
     MS, S,
     cluster::find_leader,
-    mixed_releases::{RELEASED_VERSION, SETS_VERSION, restart_with},
+    mixed_releases::{PRESENT_VERSION, RELEASED_VERSION, restart_with},
     seeds::variants,
     slow_parts::{acquire, cluster, cut, links, roles, time_on},
 };
@@ -154,7 +154,7 @@ async fn raise_the_version_on_a_stalled_disk(sim: &Sim) -> usize {
     }
     let [last, one, other] = roles(sim).await;
     for agent in [one, other] {
-        restart_with(sim, agent, SETS_VERSION).await;
+        restart_with(sim, agent, PRESENT_VERSION).await;
     }
     sim.nemesis(NemesisOp::Stop(last));
     assert!(soon(sim, || !sim.has_process(last)).await);
@@ -162,7 +162,7 @@ async fn raise_the_version_on_a_stalled_disk(sim: &Sim) -> usize {
     time_on(sim, leader, acquire).await;
     sim.sleep(S).await;
     sim.nemesis(NemesisOp::Disk { agent: leader, fault: DiskFault::Stall(HOUR) });
-    sim.set_format_version(last, SETS_VERSION);
+    sim.set_format_version(last, PRESENT_VERSION);
     sim.nemesis(NemesisOp::Restart(last));
     let agent = sim.ready(leader).await;
     assert!(soon(sim, || agent.status().behind > 0).await);

@@ -1,5 +1,5 @@
 //! Agents are upgraded to a release with a new format version while the cluster runs. Some go back to the old release, as
-//! long as that is possible. Sets are granted only after the last upgrade.
+//! long as that is possible. A cluster with old data grants sets only when its last member has returned.
 
 use std::{
     cell::Cell,
@@ -53,9 +53,25 @@ fn all_rules_hold_while_agents_are_upgraded_and_go_back() {
     assert!(accepted.into_inner() > 0, "no cluster has used the new version");
 }
 
-/// The format version of release 0.1.0, and the first one with sets.
-pub(crate) const RELEASED_VERSION: u8 = 1;
-pub(crate) const SETS_VERSION: u8 = 4;
+/// The format versions of release 0.1.8 and of this one.
+pub(crate) const RELEASED_VERSION: u8 = 5;
+pub(crate) const PRESENT_VERSION: u8 = 6;
+
+/// Ends all three agents, and starts the first `count` as a release with this format version.
+pub(crate) async fn start_anew(sim: &Sim, count: usize, version: u8) {
+    for agent in (0..3).filter(|agent| sim.has_process(*agent)) {
+        sim.nemesis(NemesisOp::Crash(agent));
+    }
+    for agent in 0..count {
+        sim.set_format_version(agent, version);
+        sim.nemesis(NemesisOp::Restart(agent));
+    }
+    for agent in 0..count {
+        let _ = sim.ready(agent).await;
+    }
+    // The leader notes the versions of the members in the log.
+    sim.sleep(5 * S).await;
+}
 
 pub(crate) async fn restart_with(sim: &Sim, agent: usize, version: u8) {
     sim.set_format_version(agent, version);
@@ -85,23 +101,17 @@ async fn ask_for_sets(sim: &Sim) -> Vec<AcquireError> {
 }
 
 #[test]
-fn sets_are_refused_until_the_last_agent_is_upgraded() {
+fn sets_are_refused_until_the_last_member_of_old_data_has_returned() {
     let script = async |sim: Sim| {
-        for agent in 0..3 {
-            sim.set_format_version(agent, RELEASED_VERSION);
-            sim.nemesis(NemesisOp::Restart(agent));
-        }
-        let _ = sim.ready(2).await;
-        // Agent 1 goes back once. It could not, if a refused set had changed the format of its log.
-        for (agent, version) in
-            [(0, SETS_VERSION), (1, SETS_VERSION), (1, RELEASED_VERSION), (2, SETS_VERSION)]
-        {
-            restart_with(&sim, agent, version).await;
+        // The old program could not start again, if a refused set had changed the format of its log.
+        for _ in 0..2 {
+            start_anew(&sim, 3, 1).await;
+            start_anew(&sim, 2, PRESENT_VERSION).await;
             let errors = ask_for_sets(&sim).await;
             let says_why = |error: &AcquireError| matches!(error, AcquireError::Refused { detail, .. } if detail.contains("format version"));
             assert!(errors.len() == 3 && errors.iter().all(says_why), "{errors:?}");
         }
-        restart_with(&sim, 1, SETS_VERSION).await;
+        start_anew(&sim, 3, PRESENT_VERSION).await;
         let errors = ask_for_sets(&sim).await;
         assert!(errors.is_empty(), "{errors:?}");
     };
@@ -116,7 +126,7 @@ fn sets_are_refused_until_the_last_agent_is_upgraded() {
 #[test]
 fn agents_of_two_releases_understand_each_other_through_a_relay_of_either() {
     // Of the leader, of the follower whose link to it is cut, and of the relay.
-    for versions in variants([[5, 4, 5], [4, 5, 5], [5, 5, 4]]) {
+    for versions in variants([[6, 5, 6], [5, 6, 6], [6, 6, 5]]) {
         let script = async |sim: Sim| {
             for (agent, version) in versions.into_iter().enumerate() {
                 sim.set_format_version(agent, version);

@@ -81,17 +81,14 @@ fn indexes_stay_equal_over_snapshots_and_restarts_and_reads_see_every_command() 
 }
 
 #[test]
-fn each_command_has_its_own_entry_until_the_last_agent_is_upgraded() {
+fn each_command_has_its_own_entry_until_the_last_member_of_old_data_has_returned() {
     let script = async |sim: Sim| {
-        for (agent, version) in [5, 5, 4].into_iter().enumerate() {
-            sim.set_format_version(agent, version);
-            sim.nemesis(NemesisOp::Restart(agent));
-        }
-        // Each agent leads or forwards. An agent with format 4 could not go back, nor read the log, after an entry of format 5.
-        for (round, (agent, version)) in
-            [(0, 4), (0, 5), (1, 4), (1, 5), (2, 5), (0, 5)].into_iter().enumerate()
+        // Each agent leads or forwards. A program with format 4 could not read the log after an entry of format 5.
+        for (round, (count, version, used)) in
+            [(3, 4, 4), (2, 6, 4), (3, 4, 4), (3, 6, 6)].into_iter().enumerate()
         {
-            for asked in 0..3 {
+            mixed_releases::start_anew(&sim, count, version).await;
+            for asked in 0..count {
                 let (handle, prefix) = (sim.ready(asked).await, format!("{round}/{asked}/"));
                 let pairs = async move {
                     try_join_all(acquire_together(&handle, &prefix).await.into_iter().map(Lease::release))
@@ -99,8 +96,7 @@ fn each_command_has_its_own_entry_until_the_last_agent_is_upgraded() {
                 };
                 sim.spawn_on(asked, pairs).await.unwrap().unwrap();
             }
-            mixed_releases::restart_with(&sim, agent, version).await;
-            assert_eq!(sim.ready(agent).await.status().format_version, if round < 4 { 4 } else { 5 });
+            assert_eq!(sim.ready(0).await.status().format_version, used);
         }
     };
     let report = Sim::builder().start_no_agents().run(script).unwrap();

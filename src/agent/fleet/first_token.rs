@@ -12,8 +12,6 @@
 //! 2. **The first leader asks before it proposes the bootstrap entry.** The founders may have waited for a long time, in which another cluster
 //!    may have granted leases. The leader waits for no founder that is silent: the time in the plan stands in for those.
 //!
-//! Founders with release 0.1.2 or an older one don't tell their clocks, and don't count.
-//!
 //! Rejected: the latest of all clocks. One machine that boots with a wrong time would move the tokens ahead of all later clusters.
 
 use std::{collections::BTreeMap, sync::Mutex};
@@ -74,13 +72,12 @@ impl Reports {
         found.reports.push(ClockReport { wall_unix_ms: clock::wall_unix_ms(), seen_token: seen.get() });
         for (member, answer, arrived) in answers {
             match answer {
-                Ok(Some(comparison)) => {
+                Ok(comparison) => {
                     let wall_unix_ms =
                         comparison.report.wall_unix_ms.saturating_add(floor_ms(now.since(arrived)));
                     found.reports.push(ClockReport { wall_unix_ms, ..comparison.report });
                     found.differing.extend(comparison.differs().then(|| (member.agent.clone(), comparison)));
                 }
-                Ok(None) => {}
                 Err(reason) => drop(found.silent.insert(member.addr.clone(), reason)),
             }
         }

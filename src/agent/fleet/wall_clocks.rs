@@ -13,11 +13,11 @@ use crate::{
     codec,
     lease::slow_link_allowance,
     runtime::{self, clock},
-    transport::{CallError, ConnectionClass, Method, Payload, Peer, Transport},
+    transport::{ConnectionClass, Method, Payload, Peer, Transport},
     types::{Token, user},
 };
 
-/// Asks an agent for its [`ClockReport`], also while it starts. Release 0.1.2 and older ones refuse it, so it needs no format version.
+/// Asks an agent for its [`ClockReport`], also while it starts.
 pub(crate) const READ_CLOCK: Method = Method(24);
 
 /// Agents warn of clocks that differ by more than this.
@@ -71,8 +71,8 @@ impl Comparison {
     }
 }
 
-/// Asks an agent once. `None` if it has an older release. The error is the reason why it didn't answer. Cancel-safe.
-pub(super) async fn compare(transport: &dyn Transport, peer: &Peer) -> Result<Option<Comparison>, String> {
+/// Asks an agent once. The error is the reason why it didn't answer. Cancel-safe.
+pub(super) async fn compare(transport: &dyn Transport, peer: &Peer) -> Result<Comparison, String> {
     let encode_for = |version| Bytes::from(codec::encode_for(version, &()));
     let (within, asked) = (REQUEST_TIMEOUT + slow_link_allowance(transport), clock::wall_unix_ms());
     match transport
@@ -80,10 +80,9 @@ pub(super) async fn compare(transport: &dyn Transport, peer: &Peer) -> Result<Op
         .await
     {
         Ok(reply) => match codec::decode(&reply) {
-            Ok(report) => Ok(Some(Comparison::new(report, asked, clock::wall_unix_ms()))),
+            Ok(report) => Ok(Comparison::new(report, asked, clock::wall_unix_ms())),
             Err(error) => Err(format!("its response can't be decoded ({error})")),
         },
-        Err(CallError::Refused { .. }) => Ok(None),
         Err(error) => Err(error.reason()),
     }
 }
@@ -95,7 +94,7 @@ pub(crate) async fn compare_with_leader(context: NodeContext) {
     while watch.wait_for(|now| now.leader.is_some_and(|leader| leader != node_id)).await {
         if let Some(leader) = watch.now().leader
             && let Some((address, name)) = consensus.address_of(leader).zip(consensus.agent_of(leader))
-            && let Ok(Some(comparison)) = compare(&*transport, &Peer { address, node: Some(leader) }).await
+            && let Ok(comparison) = compare(&*transport, &Peer { address, node: Some(leader) }).await
         {
             if !comparison.differs() {
                 if reported.take().is_some() {

@@ -48,9 +48,9 @@ use super::{
 use crate::{
     agent::live_state::{LiveState, OwnAddress},
     config::Timing,
-    lease::{slow_link_allowance, try_call_once},
+    lease::slow_link_allowance,
     raft::{Consensus, JournalSummary},
-    rpc::{CHECK_DIRECTORY, Call, DirectoryEvidence, DirectoryState, StartId, call_if_known},
+    rpc::{CHECK_DIRECTORY, DirectoryEvidence, DirectoryState, StartId, call_method},
     runtime::{self, injected_bug::injected, lock},
     storage::LastStart,
     transport::{CallError, Transport},
@@ -123,15 +123,15 @@ impl DirectoryCheck {
     /// anything about it.
     ///
     /// If this member's node has started, `running` has its Raft node, and a future that resolves to whether it has caught up
-    /// with a quorum, within the [`quorum_timeout`]. `promised` is the plan of a founder. An older release tells no `start`.
+    /// with a quorum, within the [`quorum_timeout`]. `promised` is the plan of a founder.
     pub(crate) async fn answer(
         &self,
         running: Option<(&Consensus, impl Future<Output = bool>)>,
         promised: Option<BootstrapPlan>,
-        start: Option<StartId>,
+        start: StartId,
         asked: &DirectoryState,
     ) -> Option<DirectoryEvidence> {
-        if start == Some(self.start) {
+        if start == self.start {
             // This agent has asked itself, at another of its addresses.
             return None;
         }
@@ -284,14 +284,7 @@ impl DirectoryCheck {
         state: &DirectoryState,
     ) -> Result<Result<DirectoryEvidence, String>, CallError> {
         let within = REQUEST_TIMEOUT + slow_link_allowance(transport);
-        if let Some(answer) =
-            call_if_known(transport, address, CHECK_DIRECTORY, &(self.start, state), within).await?
-        {
-            return Ok(answer);
-        }
-        let answer =
-            try_call_once(transport, address, &Call::check_directory(state.clone()), REQUEST_TIMEOUT).await?;
-        Ok(answer.map_err(|error| error.to_string()))
+        call_method(transport, address, CHECK_DIRECTORY, &(self.start, state), within).await
     }
 
     /// The addresses at which other members may be.
@@ -324,9 +317,7 @@ mod tests {
             JournalSummary { members: [(node, Member::default())].into(), ..JournalSummary::default() };
         let address = OwnAddress::new("a:1".to_owned(), false);
         let check = DirectoryCheck::new(node, StartId(1), address, journal, LastStart::default());
-        for (start, address, is_clone) in
-            [(Some(1), "127.0.0.1:1", false), (Some(2), "a:1", true), (None, "a:1", true)]
-        {
+        for (start, address, is_clone) in [(1, "127.0.0.1:1", false), (2, "a:1", true)] {
             let asked = DirectoryState {
                 node,
                 address: address.to_owned(),
@@ -336,7 +327,7 @@ mod tests {
                 is_copy: false,
             };
             let evidence =
-                check.answer(None::<(&Consensus, Pending<bool>)>, None, start.map(StartId), &asked).await;
+                check.answer(None::<(&Consensus, Pending<bool>)>, None, StartId(start), &asked).await;
             assert_eq!(evidence.is_some_and(|it| it.forgotten.is_some()), is_clone, "{start:?}");
         }
     }
@@ -359,7 +350,7 @@ mod tests {
             let address = "a:1".to_owned();
             let asked =
                 DirectoryState { node, address, start_number: 1, last_index: 1, term: 1, is_copy: false };
-            check.answer(None::<(&Consensus, Pending<bool>)>, promised.cloned(), None, &asked).await
+            check.answer(None::<(&Consensus, Pending<bool>)>, promised.cloned(), StartId(2), &asked).await
         };
 
         let evidence = answer(Some(&plan), plan.coordinator).await.unwrap();

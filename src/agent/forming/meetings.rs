@@ -24,7 +24,7 @@ use crate::{
     codec,
     lease::{slow_link_allowance, try_call_once},
     raft::{Consensus, Member, Replica},
-    rpc::{Call, Introduction, KnownCluster, MEET, OlderLeases, Standing, StartId, call_if_known},
+    rpc::{Call, Introduction, KnownCluster, MEET, OlderLeases, Standing, StartId, call_method},
     runtime::{self, clock, lock, watch},
     transport::{Caller, LocalIdentity, Role, Transport},
     types::{ClusterId, NodeId, Token},
@@ -188,13 +188,9 @@ impl Meetings {
         within: Duration,
     ) -> Result<Introduction, Failure> {
         let question = (self.live.address.get(), cluster);
-        let answer = call_if_known(&*self.transport, address, MEET, &question, within).await;
-        if let Some((introduction, standing)) = answer? {
-            return Ok(Introduction { standing, ..introduction });
-        }
-        let call = Call::meet(self.live.address.get(), cluster, self.names());
-        let answer = try_call_once(&*self.transport, address, &call, self.answer_time()).await?;
-        answer.map_err(|error| Failure::of_agent(error.to_string()))
+        let (introduction, standing) =
+            call_method(&*self.transport, address, MEET, &question, within).await?;
+        Ok(Introduction { standing, ..introduction })
     }
 
     /// The voters of the plan that this agent has promised to join, if any.

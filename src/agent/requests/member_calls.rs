@@ -47,9 +47,8 @@ pub(super) async fn slowdowns(
     if member == node.id() {
         return Ok(node.slowdowns());
     }
-    match Query::Slowdowns.ask(transport, &address_of(node, member)?, within).await {
-        Ok(Some(QueryReply::Slowdowns(slowdowns))) => Ok(slowdowns),
-        Ok(_) => Ok(Vec::new()),
-        Err(error) => Err(RequestError::from(&error)),
+    match Query::Slowdowns.ask(transport, &address_of(node, member)?, within).await? {
+        QueryReply::Slowdowns(slowdowns) => Ok(slowdowns),
+        _ => Err(QueryReply::unexpected()),
     }
 }

@@ -157,10 +157,9 @@ impl ReplicaHandler {
             Ok(self.replica.read().table().lease(&id).map(|view| (view.name.clone(), view.info())))
         };
         let at_leader = |address: String, left| async move {
-            match Query::Lease(id).ask(&*self.transport, &address, left).await {
-                Ok(Some(QueryReply::Lease(found))) => found,
-                Ok(_) => Err(RequestError::Unavailable("the leader has an older release".into())),
-                Err(error) => Err(RequestError::from(&error)),
+            match Query::Lease(id).ask(&*self.transport, &address, left).await? {
+                QueryReply::Lease(found) => found,
+                _ => Err(QueryReply::unexpected()),
             }
         };
         self.read(within, here, at_leader).await
@@ -311,9 +310,8 @@ impl ReplicaHandler {
             }
             Request::AppliedIndex => Response::Index(self.known_index()),
             Request::Status => Response::Status(Box::new(self.status())),
-            // The server has answered it, unless this agent can't know.
             Request::CheckDirectory(_) => {
-                return Err(RequestError::Refused("it has no data of the cluster yet".to_owned()));
+                return Err(RequestError::Refused("this request is outdated; upgrade the caller".to_owned()));
             }
             other => return Err(RequestError::Refused(format!("{other:?} needs the leader"))),
         })

@@ -135,12 +135,6 @@ impl AgentServer {
             .check_permission(&caller.rights, Some(&caller.agent))
             .map_err(|text| RequestRefusal::new(code::NOT_PERMITTED, text))?;
         match &request {
-            Request::CheckDirectory(state) => {
-                require_member(caller)?;
-                if let Some(evidence) = Box::pin(self.answer_directory_check(None, state)).await {
-                    return respond(caller, &Response::DirectoryChecked(evidence));
-                }
-            }
             Request::Meet { address, cluster, .. } => {
                 require_member(caller)?;
                 return respond(caller, &Response::Met(Box::new(self.introduce(caller, address, *cluster))));
@@ -241,13 +235,13 @@ impl AgentServer {
     async fn handle_directory_check(&self, caller: &Caller, payload: Bytes) -> Result<Bytes, RequestRefusal> {
         require_member(caller)?;
         let (start, state): (StartId, DirectoryState) = decode(&payload)?;
-        let evidence = self.answer_directory_check(Some(start), &state).await;
+        let evidence = self.answer_directory_check(start, &state).await;
         respond(caller, &evidence.ok_or("it has no data of this cluster that it could compare"))
     }
 
     async fn answer_directory_check(
         &self,
-        start: Option<StartId>,
+        start: StartId,
         asked: &DirectoryState,
     ) -> Option<DirectoryEvidence> {
         let running = self.serving.get().map(|serving| {
@@ -276,9 +270,11 @@ impl AgentServer {
         let reply = match decode(&payload)? {
             // Every caller may ask for the status.
             Query::Slowdowns => QueryReply::Slowdowns(node.slowdowns()),
-            Query::Health { is_forwarded } => QueryReply::Health(node.health().report(is_forwarded).await),
-            Query::HealthWithRisks { is_forwarded } => {
-                QueryReply::with_risks(node.health().report(is_forwarded).await)
+            Query::Health { .. } | Query::HealthWithRisks { .. } => {
+                return Err(RequestRefusal::new(
+                    code::MALFORMED,
+                    "this question is outdated; upgrade the caller",
+                ));
             }
             Query::HealthWithZones { is_forwarded } => {
                 QueryReply::with_zones(node.health().report(is_forwarded).await)
@@ -385,10 +381,7 @@ impl Handler for AgentServer {
                 require_member(caller)?;
                 respond(caller, &ClockReport::of(&self.start.live))
             }),
-            // A simulated agent of release 0.1.0 knows no meetings.
-            MEET if codec::newest_version() >= raft::FLEET_VERSION => {
-                Box::pin(self.handle_meeting(caller, payload))
-            }
+            MEET => Box::pin(self.handle_meeting(caller, payload)),
             CHECK_DIRECTORY => Box::pin(self.handle_directory_check(caller, payload)),
             BOOTSTRAP => Box::pin(self.handle_bootstrap(caller, payload)),
             DISCOVERY_NAMES => Box::pin(std::future::ready(respond(caller, &self.start.discovery_names()))),

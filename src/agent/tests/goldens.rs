@@ -199,11 +199,16 @@ fn queries_have_their_golden_encodings() {
         ..at_risk.clone()
     };
     let profile = MemberProfile { zone: Some(text("z")), is_founder: true, expect: Some(3) };
+    let with_risks = QueryReply::HealthWithRisks {
+        health: health.clone(),
+        survives_zone_loss: at_risk.survives_zone_loss,
+        warnings: at_risk.warnings,
+    };
     let replies = [
         ("slowdowns", QueryReply::Slowdowns(slowdowns)),
         ("lease", QueryReply::Lease(Ok(None))),
         ("health", QueryReply::Health(Ok(health))),
-        ("health_with_risks", QueryReply::with_risks(Ok(at_risk))),
+        ("health_with_risks", with_risks),
         ("profile", QueryReply::Profile(profile)),
         ("health_with_zones", QueryReply::with_zones(Ok(with_zones))),
     ];

@@ -7,7 +7,6 @@ use crate::rpc::RequestError;
 pub(super) struct EndedCopy {
     /// Also for a batch of acquires.
     pub(super) is_acquire: bool,
-    pub(super) is_batch: bool,
     /// Whether it has taken longer than its hedge delay.
     pub(super) is_overdue: bool,
     /// Whether no connection to the agent could be made.
@@ -18,7 +17,6 @@ pub(super) struct EndedCopy {
 pub(super) enum Reaction {
     Stay,
     SendFewerAcquires,
-    SendNoBatches,
     /// The next address becomes the current one.
     MoveOn,
     /// The same, and a load balancer gets a new connection, which may lead to another agent.
@@ -33,9 +31,9 @@ impl EndedCopy {
             return Reaction::SendFewerAcquires;
         }
 
-        // An agent that refuses a request works. But its release may be too old for batches.
+        // An agent that refuses a request works.
         if matches!(failure, RequestError::Refused(_)) {
-            return if self.is_batch { Reaction::SendNoBatches } else { Reaction::Stay };
+            return Reaction::Stay;
         }
 
         // Others were asked long ago, and the agent may have recovered since. But one without a connection is left, or each
@@ -57,7 +55,7 @@ mod tests {
     #[test]
     fn first_rule_that_applies_decides_whether_a_client_leaves_its_agent() {
         let read = EndedCopy::default();
-        let acquires = EndedCopy { is_acquire: true, is_batch: true, ..read };
+        let acquires = EndedCopy { is_acquire: true, ..read };
         let overdue = EndedCopy { is_overdue: true, ..read };
 
         let overload = RequestError::Unavailable(Cause::Overloaded.with("overloaded"));
@@ -67,7 +65,7 @@ mod tests {
         for (copy, failure, expected) in [
             (acquires, &overload, SendFewerAcquires),
             (EndedCopy { is_overdue: true, ..acquires }, &overload, SendFewerAcquires),
-            (acquires, &refused, SendNoBatches),
+            (acquires, &refused, Stay),
             (read, &refused, Stay),
             (overdue, &unavailable, Stay),
             (overdue, &overload, Stay),

@@ -17,7 +17,7 @@ use crate::{
     config::timers::ANSWER_TIME_MAX,
     lease::{Answer, Attempts, Requester as _, Waited},
     rpc::{Request, RequestError, Response},
-    runtime::{self, Stopwatch, lock},
+    runtime::{self, Stopwatch},
     transport::CallError,
 };
 
@@ -233,7 +233,6 @@ impl FailoverClient {
             Err(failure) => {
                 let copy = EndedCopy {
                     is_acquire,
-                    is_batch: matches!(request, Request::Batch(_)),
                     is_overdue: request.wait_time().is_none() && began.elapsed() > hedge_delay,
                     is_unreachable,
                 };
@@ -269,7 +268,6 @@ impl FailoverClient {
                     self.move_on(&target.address, failure);
                 }
             }
-            Reaction::SendNoBatches => *lock(&self.batch_refused) = Some(Stopwatch::start()),
             Reaction::MoveOn => self.move_on(&target.address, failure),
             Reaction::ReconnectAndMoveOn => {
                 if let Some(seen) = target.behind_balancer {

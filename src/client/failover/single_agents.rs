@@ -63,10 +63,9 @@ impl FailoverClient {
         timeout: Duration,
     ) -> Result<Vec<Slowdown>, RequestError> {
         let transport = self.connection().transport.clone();
-        match Query::Slowdowns.ask(&*transport, address, timeout + slow_link_allowance(&*transport)).await {
-            Ok(Some(QueryReply::Slowdowns(slowdowns))) => Ok(slowdowns),
-            Ok(_) => Ok(Vec::new()),
-            Err(error) => Err(RequestError::from(&error)),
+        match Query::Slowdowns.ask(&*transport, address, timeout + slow_link_allowance(&*transport)).await? {
+            QueryReply::Slowdowns(slowdowns) => Ok(slowdowns),
+            _ => Err(QueryReply::unexpected()),
         }
     }
 
@@ -78,12 +77,7 @@ impl FailoverClient {
     ) -> Result<ClusterHealth, RequestError> {
         let transport = self.connection().transport.clone();
         let within = timeout + slow_link_allowance(&*transport);
-        if let Some(health) = ClusterHealth::ask(&*transport, address, false, within).await? {
-            return Ok(health);
-        }
-        // The agent has an older release.
-        let members = self.call_at(address, &Call::members(), timeout).await?;
-        ClusterHealth::of_members(&members, &self.status_at(address, timeout).await?)
+        ClusterHealth::ask(&*transport, address, false, within).await
     }
 
     /// The status of the current agent. Behind a load balancer, it prefers an agent with a majority.

@@ -148,7 +148,7 @@ function missingVotersText(members) {
 
 function zonePromise(zoneVotes) {
   const zones = Object.entries(zoneVotes ?? {}).map(([zone, votes]) => `${shown(zone)}: ${counted(votes, "vote")}`);
-  return ` It survives the loss of any one zone (${zones.join(", ") || "an agent of an older release leaves out their names"}).`;
+  return ` It survives the loss of any one zone (${zones.join(", ")}).`;
 }
 
 function showTolerance({ grants, grants_in_ms, failure_tolerance, expected_failure_tolerance, survives_zone_loss, zone_votes, has_quorum }) {

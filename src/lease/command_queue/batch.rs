@@ -143,8 +143,7 @@ impl Batch {
         let now = queue.requester.clock().now();
         let size_max = match lane {
             Lane::Renewals => RENEW_MAX,
-            _ if queue.requester.takes_batches() => BATCHED_REQUESTS_MAX,
-            _ => 1,
+            _ => BATCHED_REQUESTS_MAX,
         };
         let (mut batches, capacity) = (Vec::<Self>::new(), commands.len().min(BATCHED_REQUESTS_MAX));
         for mut command in commands {

@@ -150,13 +150,7 @@ fn parse_part(text: &str) -> Part {
             start = note.end;
             spans.push(Span::OtherNames(text[note].to_owned()));
         } else if let Some(method) = setting_at(&searched, at) {
-            // Older releases write the flag before the method.
-            let flag =
-                SettingNames::Flags.name_of(method).map(|flag| format!("{flag}, ")).unwrap_or_default();
-            let before = &text[start..at];
-            let words = before.strip_suffix(&flag).unwrap_or(before);
-            spans.push(Span::Words(words.to_owned()));
-            spans.push(Span::OtherNames(before[words.len()..].to_owned()));
+            spans.push(Span::Words(text[start..at].to_owned()));
             spans.push(Span::Setting(method.to_owned()));
             start = at + method.len();
         }

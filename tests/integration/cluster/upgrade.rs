@@ -37,7 +37,7 @@ async fn caller_with_another_protocol_version_is_refused() {
         let (header, code) = (..8 + 1, 17..19);
         assert_eq!((&answer[header], &answer[code.clone()]), (&expected[header], &expected[code]));
         let text = String::from_utf8_lossy(&answer[19..]).into_owned();
-        for part in [&format!("format version {version}"), "older than release 0.1.0", "upgrade it"] {
+        for part in [&format!("the caller {version} to {version}"), "upgrade the older program"] {
             assert!(text.contains(part), "{part:?} is missing: {text}");
         }
     }

@@ -122,7 +122,7 @@ impl MembershipManager {
     async fn ask_for_profile(&self, node: NodeId, member: &Member) -> Option<(MemberProfile, Vec<String>)> {
         let within =
             REQUEST_TIMEOUT + self.consensus.peer_delay(node).map(|it| it.round_trip).unwrap_or_default();
-        let profile = MemberProfile::ask(&*self.transport, &member.addr, node, within).await.ok()??;
+        let profile = MemberProfile::ask(&*self.transport, &member.addr, node, within).await?;
         if profile.is_founder && member.in_memory {
             return Some((profile, self.ask_for_founders(node, member, within).await?));
         }

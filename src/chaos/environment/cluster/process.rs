@@ -2,7 +2,7 @@
 
 use super::{Shared, SimCluster, machine, uptime};
 #[cfg(feature = "test-support")]
-use crate::codec::{FORMAT_VERSION, OLDEST_FORMAT_VERSION, artificial_version::ARTIFICIAL_VERSION};
+use crate::codec::{FORMAT_VERSION, artificial_version::ARTIFICIAL_VERSION};
 use crate::{
     Agent,
     chaos::{environment::network::ProcessEnd, executor::MachineState, trace::TraceEvent},
@@ -111,10 +111,8 @@ impl SimCluster {
             return FORMAT_VERSION;
         }
         let chosen = match self.0.rng.borrow_mut().below(8) {
-            0 => OLDEST_FORMAT_VERSION,
-            1 => crate::state_machine::SETS_VERSION,
-            2 => FORMAT_VERSION,
-            3 => crate::state_machine::BATCHES_VERSION,
+            0 | 1 => crate::state_machine::BATCHES_VERSION,
+            2 | 3 => FORMAT_VERSION,
             _ => ARTIFICIAL_VERSION,
         };
         self.0.disks.iter().map(|disk| disk.version()).fold(chosen, u8::max)

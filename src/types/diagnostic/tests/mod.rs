@@ -144,12 +144,6 @@ fn each_caller_reads_its_own_names() {
 }
 
 #[test]
-fn text_of_an_older_release_names_a_setting_once() {
-    let text = "a longer limit (--ttl-max, AgentBuilder::ttl_max)";
-    assert_eq!(SettingNames::Python.translate(text), "a longer limit (ttl_max=)");
-}
-
-#[test]
 fn names_and_paths_of_the_user_stay_as_they_are() {
     let name = "a \" Client::join (from_env reads LEASEHOLD_X) y";
     let text = format!("{name:?} in /srv/Client::join/x of HttpClient::join");

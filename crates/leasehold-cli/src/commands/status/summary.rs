@@ -51,10 +51,7 @@ pub(super) fn describe_zones(survey: &Survey) -> Option<String> {
     let health = survey.health.as_ref().filter(|health| health.survives_zone_loss == Some(true))?;
     let describe =
         |(zone, votes): (&String, &usize)| format!("{}: {}", escape(zone), counted(*votes, "vote"));
-    let mut zones = Vec::from_iter(health.zone_votes.iter().map(describe)).join(", ");
-    if zones.is_empty() {
-        zones = "an agent of an older release leaves out their names".to_owned();
-    }
+    let zones = Vec::from_iter(health.zone_votes.iter().map(describe)).join(", ");
     Some(format!("it survives the loss of any one zone ({zones})"))
 }
 

@@ -3,9 +3,8 @@
 //! `workers.rs` has their programs, and checks at each start that the shard has no other owner. `bad_workers.rs` has programs
 //! that crash or fail, `dropped_shards.rs` programs that drop shards, and `situations.rs` single situations.
 //!
-//! No shard may have two owners or be taken away early, and each shard must be where it belongs in time. With every fifth
-//! seed, half of the workers have the rules of release 0.1.1. Healthy workers must keep their shards beside a worker that
-//! crashes in a loop, a worker that fails at every shard, and a shard that fails everywhere.
+//! No shard may have two owners or be taken away early, and each shard must be where it belongs in time. Healthy workers must
+//! keep their shards beside a worker that crashes in a loop, a worker that fails at every shard, and a shard that fails everywhere.
 
 mod bad_workers;
 mod dropped_shards;
@@ -141,8 +140,6 @@ async fn script(sim: Sim) {
     start_machines(&sim).await;
     // Some groups have more workers than shards.
     let workers = Workers::new(&sim, pick(&sim, &[13, 2, 24, 7]));
-    // With every fifth seed, half of the workers are of release 0.1.1.
-    workers.set_mixed(sim.seed() % 5 == 1);
     MACHINES.into_iter().for_each(|machine| workers.start(machine));
     workers.settle(EVEN_WITHIN).await;
     join(&sim, &workers).await;

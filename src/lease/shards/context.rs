@@ -30,8 +30,6 @@ pub(super) struct WorkerContext {
     pub(super) id: u64,
     /// That of its shards. A presence has a status, too.
     pub(super) metadata: String,
-    /// False only in the simulation, for a worker that acts as one of release 0.1.1.
-    pub(super) has_status: bool,
     pub(super) ttl: Duration,
     pub(super) program: Option<AgentName>,
     pub(super) grace_period: Duration,
@@ -55,7 +53,7 @@ pub(super) struct WorkerState {
 impl WorkerContext {
     /// The metadata of a presence.
     pub(super) fn metadata_with(&self, status: &Status) -> String {
-        if self.has_status { status.encode(&self.metadata) } else { self.metadata.clone() }
+        status.encode(&self.metadata)
     }
 
     /// As [`acquire`](Self::acquire), but only a refusal that lasts counts.

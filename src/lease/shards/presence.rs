@@ -6,7 +6,7 @@
 //! The metadata of a lease can't change. So a worker replaces its presence to report failures, and to answer a worker that has joined.
 //! It releases the old presence only when it is admitted with the new one. Until then, the old one keeps workers with another count out.
 
-use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use super::{
     ShardError,
@@ -100,9 +100,6 @@ async fn next_presence(
     token: Token,
     status: &mut Status,
 ) -> Result<Result<Lease, LeaseLost>, ShardError> {
-    if !context.has_status {
-        return pending().await;
-    }
     let (mut state, mut report) = (context.state.subscribe(), context.report.subscribe());
     let is_called =
         async { drop(state.wait_for(|state| state.view.needs_answer(&context.group, token)).await) };

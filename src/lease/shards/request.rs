@@ -63,7 +63,6 @@ impl ClusterHandle {
             grace_period: GRACE_PERIOD,
             address: None,
             program: None,
-            has_status: true,
         }
     }
 }
@@ -85,7 +84,6 @@ pub struct ShardRequest {
     grace_period: Duration,
     address: Option<String>,
     program: Option<String>,
-    has_status: bool,
 }
 
 impl ShardRequest {
@@ -118,14 +116,6 @@ impl ShardRequest {
         self
     }
 
-    /// Acts as a worker of release 0.1.1, which answers no other worker and reports no failure. Only for the simulation.
-    #[cfg(feature = "chaos")]
-    #[doc(hidden)]
-    pub fn with_old_rules(mut self) -> Self {
-        self.has_status = false;
-        self
-    }
-
     /// Joins the group. Waits without a limit for the cluster, and for leases and waiters on a subtree above the group's names. It
     /// doesn't wait for any shard.
     ///
@@ -138,7 +128,7 @@ impl ShardRequest {
     }
 
     fn validate(self) -> Result<WorkerContext, ShardError> {
-        let Self { cluster, group, ttl, grace_period, address, program, has_status } = self;
+        let Self { cluster, group, ttl, grace_period, address, program } = self;
         let (group, timing) = (group?, cluster.timing());
         let ttl = ttl.unwrap_or(timing.ttl);
         timing.check_ttl(ttl)?;
@@ -154,7 +144,6 @@ impl ShardRequest {
         let info = WorkerInfo { id, agent: cluster.name().clone(), address };
         Ok(WorkerContext {
             metadata: WorkerMetadata { count: group.count(), info }.encode(),
-            has_status,
             cluster,
             group,
             id,

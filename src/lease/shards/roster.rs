@@ -6,11 +6,6 @@
 //! of them live. So each join is a roll call: every older worker *answers* by replacing its presence, which gives it a larger token.
 //! A worker gets a share only when all older ones have answered it or are gone. So all workers with a share have lived at one
 //! moment, and a successor takes the place of its predecessor when that has expired.
-//!
-//! # Workers of release 0.1.1
-//!
-//! They neither answer nor read reports of failures. All workers must compute the same assignment, or a shard may be left without an
-//! owner. So while one of them is present, the others follow its rules: each worker has a share, and no failure counts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,21 +16,17 @@ use super::{
 };
 use crate::types::{Token, sort_by_key};
 
-static NO_FAILURES: FailureReport = FailureReport { failed: BTreeSet::new(), is_failing: false, trial: None };
-
 /// A shared lease of a worker.
 #[derive(Debug)]
 pub(super) struct Presence {
     pub(super) worker: WorkerMetadata,
-    /// `None` for a worker of release 0.1.1.
-    pub(super) status: Option<Status>,
+    pub(super) status: Status,
 }
 
 /// See the module's documentation.
 pub(super) struct Roster<'a> {
     /// The oldest first.
     pub(super) entries: Vec<RosterEntry<'a>>,
-    pub(super) has_old_rules: bool,
 }
 
 pub(super) struct RosterEntry<'a> {
@@ -51,16 +42,14 @@ impl<'a> Roster<'a> {
     /// Of the workers with this count.
     pub(super) fn new(presences: &'a BTreeMap<Token, Presence>, count: u32) -> Self {
         let presences = presences.iter().filter(|(_, presence)| presence.worker.count == count);
-        let has_old_rules = presences.clone().any(|(_, presence)| presence.status.is_none());
         let mut entries: BTreeMap<u64, RosterEntry<'a>> = BTreeMap::new();
         for (token, Presence { worker, status }) in presences {
-            let status = status.as_ref().filter(|_| !has_old_rules);
             let earlier = entries.get(&worker.info.id).map(|entry| entry.joined);
             // A token of an earlier cluster can be the larger one, if a clock was wrong.
-            let joined = [status.and_then(|status| status.joined), earlier].into_iter().flatten();
+            let joined = [status.joined, earlier].into_iter().flatten();
             let entry = RosterEntry {
                 info: &worker.info,
-                failures: status.map_or(&NO_FAILURES, |status| &status.failures),
+                failures: &status.failures,
                 joined: joined.filter(|joined| joined < token).min().unwrap_or(*token),
                 answered: *token,
             };
@@ -68,7 +57,7 @@ impl<'a> Roster<'a> {
         }
         let mut entries = Vec::from_iter(entries.into_values());
         sort_by_key(&mut entries, |entry| entry.joined);
-        Self { entries, has_old_rules }
+        Self { entries }
     }
 
     /// The workers that all older ones have answered, and those that own a shard already. The oldest first.
@@ -77,7 +66,7 @@ impl<'a> Roster<'a> {
         let is_confirmed = |entry: &&RosterEntry<'a>| {
             let is_answered = entry.joined < answered_by_all;
             answered_by_all = answered_by_all.min(entry.answered);
-            is_answered || self.has_old_rules || owners.contains(&entry.info.id)
+            is_answered || owners.contains(&entry.info.id)
         };
         self.entries.iter().filter(is_confirmed).collect()
     }
@@ -94,12 +83,11 @@ impl<'a> Roster<'a> {
     }
 }
 
-/// Whether a worker has joined after the presence with this token, and needs an answer. Also while the old rules apply, because
-/// they can end at any time.
+/// Whether a worker has joined after the presence with this token, and needs an answer.
 pub(super) fn needs_answer(presences: &BTreeMap<Token, Presence>, count: u32, own: Token) -> bool {
     let mut younger = presences.range(own..).filter(|(_, presence)| presence.worker.count == count);
     younger.any(|(token, presence)| {
-        let joined = presence.status.as_ref().map(|status| status.joined.unwrap_or(*token));
-        joined.is_some_and(|joined| own < joined && joined <= *token)
+        let joined = presence.status.joined.unwrap_or(*token);
+        own < joined && joined <= *token
     })
 }

@@ -260,7 +260,7 @@ async fn hold(context: &WorkerContext, lease: Arc<Lease>, recall: CancellationTo
         lease.state().end(LossReason::Revoked { by: cluster.name().clone(), reason });
     }
     let is_released = lease.check().is_err_and(|lost| lost.reason == LossReason::Released);
-    let outcome = match (is_released && !recall.is_cancelled() && context.has_status, lease.exit_code()) {
+    let outcome = match (is_released && !recall.is_cancelled(), lease.exit_code()) {
         (false, _) => Outcome::Interrupted,
         (true, 0) => Outcome::Released(lease.token()),
         (true, DROPPED) => Outcome::Dropped(lease.token()),

@@ -1,7 +1,7 @@
 //! [`Status`]: what a worker tells the others in the metadata of its presence.
 //!
 //! Its keys follow those of `metadata.rs`: `"rules":2,"joined":1234,"failed":"3,7-9","failing":true,"trial":7`. All but the first are
-//! optional. A presence without them belongs to a worker of release 0.1.1.
+//! optional. A stored presence of release 0.1.1 has none of them, and gets the default.
 
 use super::shard_set::{self, ShardSet};
 use crate::types::{
@@ -47,7 +47,7 @@ impl Status {
         format!(r#"{},"rules":{RULES}{keys}}}"#, worker.strip_suffix('}').unwrap_or(worker))
     }
 
-    /// `None` if the worker has older rules. `count` is its number of shards.
+    /// `None` if the metadata has no status. `count` is its number of shards.
     pub(super) fn decode(metadata: &[u8], count: u32) -> Option<Self> {
         let text = std::str::from_utf8(metadata).ok()?;
         value(text, "rules")?.parse::<u32>().ok().filter(|rules| *rules >= RULES)?;

@@ -43,7 +43,7 @@ impl GroupView {
         match (name, WorkerMetadata::decode(agent, metadata)) {
             (GroupName::Shard(index), worker) => drop(self.shards.insert((index, token), worker)),
             (GroupName::Presence, Some(worker)) => {
-                let status = Status::decode(metadata, worker.count);
+                let status = Status::decode(metadata, worker.count).unwrap_or_default();
                 self.presences.insert(token, Presence { worker, status });
             }
             (GroupName::Presence, None) => {}
@@ -169,8 +169,7 @@ impl<'a> OwnView<'a> {
 
     /// Whether the shard has failed at all other workers that aren't failing.
     pub(super) fn fails_at_all_others(&self, shard: u32) -> bool {
-        !self.roster.has_old_rules
-            && self.roster.reports_of_others(self.id).all(|report| report.failed.contains(&shard))
+        self.roster.reports_of_others(self.id).all(|report| report.failed.contains(&shard))
     }
 }
 
@@ -184,7 +183,7 @@ impl Surroundings for OwnView<'_> {
     }
 
     fn has_substitute(&self) -> bool {
-        !self.roster.has_old_rules && self.roster.reports_of_others(self.id).next().is_some()
+        self.roster.reports_of_others(self.id).next().is_some()
     }
 
     fn keeps_a_shard_since(&self, token: Token) -> bool {
@@ -262,9 +261,8 @@ mod tests {
     }
 
     #[test]
-    fn old_rules_apply_while_an_old_worker_is_present() {
-        let failing = r#","rules":2,"failed":"0-11","failing":true"#;
-        assert_eq!(shares(&[(1, failing), (2, r#","rules":2"#), (3, "")]), [4, 4, 4]);
+    fn stored_presence_without_a_status_is_a_worker_that_has_not_answered() {
+        assert_eq!(shares(&[(1, ""), (2, r#","rules":2"#)]), [12, 0, 0]);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Workers that crash in a loop, and programs that fail at their shards, also beside workers of release 0.1.1.
+//! Workers that crash in a loop, and programs that fail at their shards.
 
 use std::{rc::Rc, time::Duration};
 
@@ -16,7 +16,7 @@ use crate::{
 const HEALTHY_MACHINE: usize = MACHINES[0];
 const BAD_MACHINE: usize = MACHINES[1];
 /// The restart of an agent would end its leases at once.
-const CLIENT: Kind = Kind { is_client: true, is_old: false };
+const CLIENT: Kind = Kind { is_client: true };
 /// A shard is at another worker this long after its first failure: two pauses, and a move.
 const MOVED_WITHIN: Duration = Duration::from_secs(3 + EVEN_WITHIN.as_secs());
 
@@ -133,29 +133,6 @@ impl Group {
         self.assert_still_own(&others);
         workers.settle(40 * S).await;
     }
-
-    /// The old worker would leave the shards of the broken one alone, so all must.
-    async fn fail_beside_an_old_worker(&self) {
-        let (sim, workers) = (&self.sim, &self.workers);
-        let old = workers.start_as(HEALTHY_MACHINE, Kind { is_old: true, ..CLIENT });
-        workers.settle(EVEN_WITHIN).await;
-        let broken = self.start_broken_worker();
-        sim.sleep(EVEN_WITHIN).await;
-        let owners = workers.owners();
-        sim.sleep(MOVED_WITHIN).await;
-        assert_eq!(workers.owners(), owners);
-
-        if sim.random_below(2) == 0 {
-            workers.fail_at(|_| false);
-            workers.settle(8 * S + EVEN_WITHIN).await;
-            self.stop(old).await;
-        } else {
-            workers.stop(old);
-            self.wait_until("served", 2 * MOVED_WITHIN, || workers.are_served_by(&self.healthy())).await;
-            workers.fail_at(|_| false);
-        }
-        self.stop(broken).await;
-    }
 }
 
 async fn script(sim: Sim) {
@@ -165,10 +142,10 @@ async fn script(sim: Sim) {
     (0..pick(&sim, &[2, 3])).for_each(|_| group.workers.start(HEALTHY_MACHINE));
     group.workers.settle(EVEN_WITHIN).await;
     group.crash_in_a_loop().await;
-    match sim.seed() % 3 {
-        0 => group.fail_at_every_shard().await,
-        1 => group.fail_everywhere().await,
-        _ => group.fail_beside_an_old_worker().await,
+    if sim.seed().is_multiple_of(2) {
+        group.fail_at_every_shard().await;
+    } else {
+        group.fail_everywhere().await;
     }
 }
 

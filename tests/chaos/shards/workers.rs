@@ -33,8 +33,6 @@ pub(super) struct Workers {
     /// Whether connected workers must keep their leases.
     is_calm: Cell<bool>,
     cut_off: Cell<Option<usize>>,
-    /// Whether some of the workers that start are of release 0.1.1.
-    is_mixed: Cell<bool>,
     fault: RefCell<Option<Fault>>,
     /// When which program has failed.
     failures: RefCell<Vec<(Duration, Owner)>>,
@@ -46,13 +44,10 @@ type Fault = Box<dyn Fn(Owner) -> bool>;
 #[derive(Clone, Copy)]
 pub(super) struct Kind {
     pub(super) is_client: bool,
-    /// Whether it has the rules of release 0.1.1.
-    pub(super) is_old: bool,
 }
 
 struct Worker {
     machine: usize,
-    is_old: bool,
     /// False after it was stopped, or its process has ended.
     is_running: bool,
     stop: Rc<Notify>,
@@ -75,23 +70,21 @@ pub(super) struct BeforeChange {
 
 impl Workers {
     pub(super) fn new(sim: &Sim, count: u32) -> Rc<Self> {
-        let (workers, tenures, cut_off, is_mixed, fault, failures) = Default::default();
+        let (workers, tenures, cut_off, fault, failures) = Default::default();
         let (sim, is_calm) = (sim.clone(), Cell::new(true));
-        Rc::new(Self { sim, count, workers, tenures, is_calm, cut_off, is_mixed, fault, failures })
+        Rc::new(Self { sim, count, workers, tenures, is_calm, cut_off, fault, failures })
     }
 
     /// Starts a worker with the machine's agent, or with a client. All clients have the same name.
     pub(super) fn start(self: &Rc<Self>, machine: usize) {
-        let is_old = self.is_mixed.get() && self.sim.random_below(2) == 0;
-        self.start_as(machine, Kind { is_client: self.sim.random_below(2) == 0, is_old });
+        self.start_as(machine, Kind { is_client: self.sim.random_below(2) == 0 });
     }
 
     /// Returns the number of the worker.
-    pub(super) fn start_as(self: &Rc<Self>, machine: usize, Kind { is_client, is_old }: Kind) -> usize {
+    pub(super) fn start_as(self: &Rc<Self>, machine: usize, Kind { is_client }: Kind) -> usize {
         let (number, stop) = (self.workers.borrow().len(), Rc::new(Notify::new()));
         self.workers.borrow_mut().push(Worker {
             machine,
-            is_old,
             is_running: true,
             stop: stop.clone(),
             handle: None,
@@ -132,10 +125,6 @@ impl Workers {
         self.is_calm.set(is_calm);
     }
 
-    pub(super) fn set_mixed(&self, is_mixed: bool) {
-        self.is_mixed.set(is_mixed);
-    }
-
     /// From now on, programs fail at these shards when they get them. Forgets the earlier failures.
     pub(super) fn fail_at(&self, fault: impl Fn(Owner) -> bool + 'static) {
         *self.fault.borrow_mut() = Some(Box::new(fault));
@@ -162,7 +151,6 @@ impl Workers {
 
     async fn program(self: &Rc<Self>, cluster: &ClusterHandle, number: usize, stop: &Notify) {
         let request = cluster.shards(GROUP, self.count).ttl(TTL).grace_period(GRACE_PERIOD);
-        let request = if self.workers.borrow()[number].is_old { request.with_old_rules() } else { request };
         let worker = Rc::new(request.join().await.unwrap());
         self.workers.borrow_mut()[number].handle = Some(worker.clone());
         let machine = self.workers.borrow()[number].machine;

@@ -40,8 +40,7 @@ use crate::{
     },
 };
 
-/// Less than a client waits before it asks another agent as well, so that a flood is not sent twice. But clients of 0.1.1 repeat a
-/// refused request at once, so a shorter time would only cause more messages.
+/// Less than a client waits before it asks another agent as well, so that a flood is not sent twice.
 const ACQUIRE_QUEUE_TIME_MAX: Duration = Duration::from_millis(1_500);
 /// This part of the quota `requests` may be acquires in progress: 512 by default. More would not raise the throughput.
 const REQUESTS_PER_ACQUIRE: usize = 128;

@@ -227,7 +227,7 @@ pub struct LoggedChange {
     pub lock_delay: Duration,
     /// The period of a job that runs once per period. Zero for any other lease.
     pub period: Duration,
-    /// The tick of such a job, by the leader's wall clock. `None` for any other lease, and while a member has release 0.1.0.
+    /// The tick of such a job, by the leader's wall clock. `None` for any other lease, and while the cluster has format 1.
     pub tick_unix_ms: Option<u64>,
     /// Whether such a job may repeat a failed run.
     pub retry_failed: bool,

@@ -430,7 +430,6 @@ impl Connector {
                 return None;
             }
             if status.cluster != old && !ttl.is_zero() {
-                // An agent of release 0.1.0 refuses it.
                 let _ = call_once(transport.as_ref(), address, &leases, ATTEMPT_TIMEOUT).await;
             }
             Some(status)

@@ -157,7 +157,7 @@ impl Client {
     }
 
     /// The disks, links and name lookups that the agent at this address finds slow: see
-    /// [`Agent::slowdowns`](crate::Agent::slowdowns). Empty if it has release 0.1.1 or an older one.
+    /// [`Agent::slowdowns`](crate::Agent::slowdowns).
     ///
     /// # Errors
     /// [`ReadError`] if it doesn't answer.
@@ -167,8 +167,7 @@ impl Client {
     }
 
     /// Whether the cluster grants, and how many more failures it survives, according to the agent at this address: see
-    /// [`Agent::cluster_health`](crate::Agent::cluster_health). An agent of release 0.1.3 or an older one tells neither the expected
-    /// voters, nor a wait for older leases, nor a change that is only due. Cancel-safe.
+    /// [`Agent::cluster_health`](crate::Agent::cluster_health). Cancel-safe.
     ///
     /// # Errors
     /// [`ReadError`] if that agent doesn't answer, or hears no majority.
@@ -181,7 +180,7 @@ impl Client {
     /// as behind a load balancer. Takes about 2 s at most. Cancel-safe.
     ///
     /// # Errors
-    /// [`ReadError`] if one of the two didn't answer, or if the current agent has release 0.1.2 or an older one.
+    /// [`ReadError`] if one of the two didn't answer.
     pub async fn status_of_member(&self, node: NodeId) -> Result<StatusReport, ReadError> {
         Ok(self.shared.requester.call_through_agent(node, &Call::status(), STATUS_TIMEOUT).await?)
     }

@@ -31,7 +31,7 @@ pub(super) type Statuses = Vec<(String, Result<StatusReport, ReadError>)>;
 struct Witness {
     /// `None` if it is silent, or starting.
     cluster: Option<ClusterId>,
-    /// Whether it discovers the others by a name that the client has. `None` without discovery, and for an older release.
+    /// Whether it discovers the others by a name that the client has. `None` without discovery, and without an answer.
     has_name: Option<bool>,
 }
 

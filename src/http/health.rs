@@ -33,8 +33,7 @@ pub(super) async fn livez(State(shared): State<Arc<Shared>>) -> Response {
 
 /// Whether the agent can serve. It can with a slow part, also with its own disk hanging.
 ///
-/// With `?rollout`, it is enough that the agent allows a rollout. That is no path of its own, because older releases ignore the query:
-/// so one manifest works with their images, too.
+/// With `?rollout`, it is enough that the agent allows a rollout.
 pub(super) async fn readyz(State(shared): State<Arc<Shared>>, RawQuery(query): RawQuery) -> Response {
     let query = query.unwrap_or_default();
     let is_for_rollout = query.split('&').any(|parameter| parameter.split('=').next() == Some("rollout"));

@@ -155,8 +155,8 @@ impl ClusterHandle {
     ///
     /// A set is exclusive or shared, and has at most 1,024 names and subtrees, with 64 KiB together. Permits, a lock delay, a
     /// transfer and `once_per` are refused. The token of an exclusive set can fence each of its names. To acquire or revoke a
-    /// set, a client needs the permission for all that the set covers: for the subtree "src", that is `src` and `src/*`. All
-    /// members must be newer than release 0.1.0. [`SetInfo`](crate::leases::SetInfo) says how reports show a set.
+    /// set, a client needs the permission for all that the set covers: for the subtree "src", that is `src` and `src/*`.
+    /// [`SetInfo`](crate::leases::SetInfo) says how reports show a set.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> leasehold::Result<()> {
@@ -247,7 +247,7 @@ impl ClusterHandle {
     /// The same as [`leases`](Self::leases) for waiters, in the order of names and of [`WaiterInfo::queued_at`].
     ///
     /// # Errors
-    /// As [`leases`](Self::leases), and [`ReadError::Refused`] from an agent of release 0.1.0.
+    /// As [`leases`](Self::leases).
     pub async fn waiters(
         &self,
         prefix: &str,

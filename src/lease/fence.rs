@@ -185,8 +185,7 @@ impl Fence {
     /// folder must exist. A second file next to it, with the suffix `.lock`, is used for locking.
     ///
     /// Keep the file with the resource: without it, the largest token is forgotten. Processes that share the fence must
-    /// use the same path, on a file system with locks. A deleted lock file does no harm, unless one of these processes has
-    /// release 0.1.4 or an older one.
+    /// use the same path, on a file system with locks. A deleted lock file does no harm.
     ///
     /// Several users can share a fence in a folder that all of them may write. There, the files are readable whatever the
     /// umask is, and never more writable than it allows. The folder must not have the sticky bit, as `/tmp` has, because

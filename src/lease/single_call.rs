@@ -78,7 +78,7 @@ pub(crate) async fn try_ask_once(
     // The agent gets a little less time. Its own failure, such as "no leader, no effect", says more than a missing
     // response.
     let timed = TimedRequest { request: request.clone(), timeout: timeout - timeout / RESPONSE_FRACTION };
-    // An older agent refuses a version that it doesn't know. In its own, it would take a set for its first name.
+    // An older agent refuses a version that it doesn't know. In its own, the request would mean something else.
     let (needed, is_too_old) = (request.version_min(), AtomicBool::new(false));
     let encode_for = |version: u8| {
         is_too_old.store(version < needed, Ordering::Relaxed);

@@ -5,7 +5,7 @@
 //! **Batches.** The leader usually proposes one batch at a time. Commands wait in a
 //! queue until the last batch is applied, and a task proposes them as the next one. They lose no time, because a follower
 //! gets one batch at a time anyway (`replication/pipeline.rs`). A batch is one log entry, or several if it is too large for one. While
-//! a member has an older release, each command is an entry.
+//! the cluster has a format before 5, each command is an entry.
 //! A [large](LARGE_BATCH) batch takes so long that the next one may start beside it. Then two overlap until the load pauses.
 //! Under a light load, they would only be smaller.
 //!
@@ -250,7 +250,7 @@ impl ProposalQueue {
         guard
     }
 
-    /// Commands share an entry up to this size. While a member has an older release, they don't.
+    /// Commands share an entry up to this size. While the cluster has a format before 5, they don't.
     fn entry_bytes_max(&self) -> usize {
         if self.replica.read().table().version() >= BATCHES_VERSION { ENTRY_BYTES_MAX } else { 0 }
     }

@@ -36,11 +36,10 @@ pub struct ClusterHealth {
     /// loss of their data, or it may be that of another deployment.
     pub second_cluster: Option<ClusterId>,
     /// Whether the reachable voters keep a quorum without any one [zone](crate::AgentBuilder::zone). It is true only if they all have
-    /// labels. `None` if that is unknown, as during a change or with release 0.1.6, and if the members are in one zone. Not serialized.
+    /// labels. `None` if that is unknown, as during a change, and if the members are in one zone. Not serialized.
     #[serde(skip)]
     pub survives_zone_loss: Option<bool>,
-    /// The zone of each member that has told it to the leader: its label, or else the host of its address. Empty with release 0.1.7
-    /// or an older one. Not serialized.
+    /// The zone of each member that has told it to the leader: its label, or else the host of its address. Not serialized.
     #[serde(skip)]
     pub zones: BTreeMap<NodeId, String>,
     /// The zones with reachable voters, and their votes. Empty if the zones are unknown, and during a change. Not serialized.

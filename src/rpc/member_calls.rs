@@ -1,5 +1,4 @@
-//! The methods with which a client asks a member through another agent. Release 0.1.2 and older ones refuse them, so they need no
-//! new format version.
+//! The methods with which a client asks a member through another agent.
 
 use crate::transport::Method;
 

@@ -178,7 +178,7 @@ pub(crate) enum Request {
     TimeLeft { leases: Vec<LeaseId> },
     /// [`Renew`](Self::Renew), as a member forwards it. That member was still in this term after it had got the renewal.
     RenewInTerm { leases: Vec<LeaseId>, member: NodeId, term: u64 },
-    /// Requests that are sent together. Each has its own result. Release 0.1.1 takes them only from members.
+    /// Requests that are sent together. Each has its own result.
     Batch(Vec<BatchedRequest>),
     /// The sender gives up its vote, for a stop or for standby. `src/agent/membership/departure_kind.rs` has the
     /// meanings of `departure`. It has no effect on a later start of the member. Needs the role `member`.

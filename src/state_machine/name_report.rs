@@ -175,7 +175,7 @@ pub struct WaiterInfo {
     /// Present if it waits for a subtree or for several names.
     #[serde(with = "Since::<SETS_VERSION>")]
     pub set: Option<SetInfo>,
-    /// The index of the log entry that queued it: the same under all of its names. 0 from an agent of release 0.1.0.
+    /// The index of the log entry that queued it: the same under all of its names.
     #[serde(with = "Since::<SETS_VERSION>")]
     pub queued_at: u64,
     /// The data that it will show as a holder.

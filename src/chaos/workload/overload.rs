@@ -10,7 +10,7 @@ const CLIENTS: usize = 4;
 const TASKS: usize = 192;
 
 /// Runs [`lasting()`], while more clients on each machine acquire and release free names as fast as they can. One of them gives each
-/// request so little time that it shares no message, as a client of release 0.1.1 does. For
+/// request so little time that it shares no message. For
 /// [`FaultPlan::overload`](crate::chaos::FaultPlan::overload).
 pub async fn overload(sim: Sim) {
     let sim = sim.for_own_clients();

@@ -75,7 +75,7 @@ async function loadContended(leases, waiters, hasAllLeases) {
 async function loadOverview(prefix, after) {
   // One list at a time, because lists take turns with the renewals at the agent.
   const leases = await loadWindow("leases", prefix, after);
-  // An older leader can't list waiters. Each lease still has their number.
+  // The list of waiters may fail. Each lease still has their number.
   const waiters = await loadWindow("waiters", prefix).catch(error => ({ rows: [], error }));
   const cuts = [after, leases.next].filter(Boolean).map(position => position.slice(position.indexOf(":") + 1));
   const groups = shardGroups(leases.rows, cuts);

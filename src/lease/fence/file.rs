@@ -14,7 +14,7 @@
 //!
 //! Nothing is cached. Every call takes these locks of the operating system in this order, and keeps them until it ends:
 //!
-//! 1. *The file `.lock`.* Releases up to 0.1.4 take only this lock. It isn't enough, because a cleaner may delete the file
+//! 1. *The file `.lock`.* Windows has only this lock. Elsewhere it isn't enough, because a cleaner may delete the file
 //!    during a call.
 //! 2. *The token's own file.* Nobody can delete that file without deleting the fence.
 //! 3. *The file `.new`,* if the token changes. The rename makes it the token's file, which is thus locked from its first

@@ -262,7 +262,6 @@ fn is_locked(path: &Path) -> bool {
     !crate::storage::try_lock(&fs::File::open(path).unwrap()).unwrap()
 }
 
-/// Release 0.1.4 locks only the file that has the name of the lock file.
 #[cfg(unix)]
 #[test]
 fn write_locks_both_files_after_the_lock_file_was_deleted() {

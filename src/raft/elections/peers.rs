@@ -197,7 +197,7 @@ impl Peers {
         self.members.entry(peer).or_default().following.unanswered_entries = None;
     }
 
-    /// The member has answered a probe. One of an older release has no reply, and confirms nothing.
+    /// The member has answered a probe. A reply that can't be decoded confirms nothing.
     pub(in crate::raft) fn note_probe(
         &mut self,
         now: Moment,
@@ -422,7 +422,7 @@ mod tests {
         peers.note_accepted(now, node(2), earlier);
         peers.note_probe(now, node(2), earlier, reply(7));
         peers.note_accepted(now, node(2), Sent { number: later.number, ..of_earlier_term });
-        // An older release, a member that has voted again, and a learner.
+        // An unreadable reply, a member that has voted again, and a learner.
         peers.note_probe(now, node(2), later, None);
         peers.note_probe(now, node(3), later, reply(8));
         peers.note_accepted(now, node(4), later);

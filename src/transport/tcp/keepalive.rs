@@ -9,7 +9,7 @@
 //! - **A client** keeps its connection for minutes, and pings only when the agent's own ping is overdue. The pings of thousands would
 //!   cost an agent more than their renewals, and a busy agent would lose its connections by answering late.
 //!
-//! Both answer every ping: agents up to release 0.1.4 ping a member after a second of silence. Only the caller closes an unused
+//! Both answer every ping. Only the caller closes an unused
 //! connection, because only the caller knows that no request is on its way.
 
 use std::time::Duration;

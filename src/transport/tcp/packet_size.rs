@@ -4,8 +4,8 @@
 //! looks healthy, until the first large one blocks its connection. A log entry is sent again on each new connection, and would stop
 //! all grants. Linux finds such a path only with `net.ipv4.tcp_mtu_probing`, which is off by default. Other systems are left alone.
 //!
-//! Each side names its largest segment when a connection opens, and both use the smaller one. So this also protects a peer of an
-//! older release, and the way from a proxy.
+//! Each side names its largest segment when a connection opens, and both use the smaller one. So this also protects the way
+//! from a proxy.
 //!
 //! Rejected: smaller packets after a connection has stalled. The stall costs an election, and a short command never gets that far.
 //! The price is small: most messages fit into one such packet, and a large one takes a tenth more bytes. The group `packets` of

@@ -261,7 +261,7 @@ fn cluster_names_must_match_and_only_a_member_accepts_an_agent_without_one() {
         let hello = encode_hello(&caller, ConnectionClass::Request);
         let (header, body) = HandshakeHeader::split(&hello).unwrap();
         assert_eq!(check_hello(&agent, &header, body, "there").is_ok(), is_accepted, "{caller:?} {agent:?}");
-        // An agent of an older release sends its welcome in any case.
+        // The caller checks the welcome, too.
         let welcome = encode_welcome(&agent, agent.version);
         let (header, body) = HandshakeHeader::split(&welcome).unwrap();
         assert_eq!(check_reply(&caller, &header, body).is_ok(), is_accepted, "{caller:?} {agent:?}");

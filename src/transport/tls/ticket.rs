@@ -177,7 +177,6 @@ impl Ticket {
     }
 
     /// The same ticket for a client that connects only to agents with this [cluster name](crate::AgentBuilder::cluster_name).
-    /// Releases up to 0.1.1 can't read its text.
     ///
     /// # Errors
     /// [`TlsError`] if the name is invalid.

@@ -49,7 +49,7 @@ and logs why. That happens when a replaced machine returns: stop one of the two.
 Fields of --json, for each member: agent, node, address, role (leader, follower
 or learner), may_vote, last_contact_ms (or null), log_index, behind, stalled_ms
 (or null), problem (why the leader can't connect to it, or null), zone (null if
-the leader doesn't know it, or has release 0.1.7 or older).
+the leader doesn't know it).
 
 Without a majority, the command prints the last known members after 5 s, with
 exit code 1. Then it shows only agent, node, address and role (voter or
@@ -153,7 +153,7 @@ pub(crate) async fn members(args: QueryArgs) -> Result<(), CliError> {
     problems.try_for_each(|problem| output::print_line(&problem))
 }
 
-/// The first answer with zones. This host may not reach the leader's address, and an agent of an older release passes none on.
+/// The first answer with zones. This host may not reach the leader's address.
 async fn ask_for_zones(client: &Client, members: &[MemberReport]) -> Option<ClusterHealth> {
     let leader = members.iter().filter(|member| member.role == MemberRole::Leader);
     let given = client.hosts().into_iter().take(ZONE_SOURCES_MAX);

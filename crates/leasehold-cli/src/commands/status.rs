@@ -42,8 +42,8 @@ Without a quorum, it names the voters that must return, as far as the answering
 agents know; those agents may only be cut off.
 
 The connected agent asks the members that this command can't reach, as behind a
-load balancer, unless that agent has release 0.1.2 or older. The output names
-those members. `history` and `leave` reach members in the same way.
+load balancer. The output names those members. `history` and `leave` reach
+members in the same way.
 
 Slow parts, with the times of the default profile:
   disk      a write takes three heartbeats (300 ms); it hangs after 4 s. The

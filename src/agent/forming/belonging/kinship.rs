@@ -26,8 +26,7 @@ use crate::{
     types::{ClusterId, ClusterName, NodeId, map_of},
 };
 
-/// The start of the entry in [`Introduction::discover`] that has the cluster name. No address looks like it, so older releases only
-/// compare it.
+/// The start of the entry in [`Introduction::discover`] that has the cluster name. No address looks like it.
 const CLUSTER_NAME_PREFIX: &str = "cluster-name=";
 
 /// The entry in [`Introduction::discover`] that stands for a complete list of the program. It comes only with a cluster name.
@@ -47,7 +46,7 @@ fn cluster_name(agent: &Introduction) -> Option<&str> {
     agent.discover.iter().find_map(|name| name.strip_prefix(CLUSTER_NAME_PREFIX))
 }
 
-/// Whether this member has a complete list, and tells its hosts. An older release may tell none although it has some.
+/// Whether this member has a complete list, and tells its hosts.
 pub(super) fn has_complete_list(member: &Introduction) -> bool {
     let tells_hosts = member.listed_hosts().is_some() || member.standing.is_some();
     tells_hosts && member.discover.iter().any(|name| !name.starts_with(CLUSTER_NAME_PREFIX))

@@ -220,8 +220,8 @@ pub(super) fn has_leader(view: View<'_>, cluster: ClusterId) -> bool {
     members(view, cluster).any(|member| member.cluster.is_some_and(|it| it.has_leader))
 }
 
-/// Whether this agent or another member that has answered takes part in elections. An agent in `Opening` doesn't. An
-/// older release doesn't say it, and counts as running.
+/// Whether this agent or another member that has answered takes part in elections. An agent in `Opening` doesn't.
+/// One that doesn't say it counts as running.
 pub(super) fn has_running_member(view: View<'_>, cluster: ClusterId) -> bool {
     members(view, cluster).any(|member| member.standing.is_none_or(|standing| standing.is_running))
 }
@@ -254,7 +254,7 @@ impl RecoveryWatch {
         let mut later = later_generations(view, own);
         later.retain(|it| it.is_in_source && !has_leader(view, own.id));
 
-        // An older release doesn't say whether it runs.
+        // An agent that doesn't say whether it runs counts as running.
         let running = members(view, own.id).filter(|it| it.standing.is_none_or(|it| it.is_running));
         let running: BTreeSet<NodeId> = running.map(|member| member.node).collect();
         let may_elect =

@@ -56,7 +56,7 @@ fn line_break_of_a_user_forges_no_remedy() {
 fn words_in_quotes_are_not_found() {
     assert_eq!(find_words("\"ü busy\" is held", "busy"), None);
     assert_eq!(find_words("\"ü\" busy", "busy"), Some(5));
-    // An older release quotes no name.
+    // A quote without an end hides nothing.
     assert_eq!(find_words("a\"b busy", "busy"), Some(4));
 }
 

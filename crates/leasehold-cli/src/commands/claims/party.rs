@@ -49,7 +49,7 @@ pub(crate) fn is_within(caller: &Caller, outer: &str) -> bool {
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-/// The metadata of a claim. Usually that is the purpose alone, as in release 0.1.0.
+/// The metadata of a claim. Usually that is the purpose alone.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Note {
     #[serde(skip)]

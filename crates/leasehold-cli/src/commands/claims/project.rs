@@ -121,7 +121,7 @@ impl Project {
         if below_directory > below_root {
             let meant = from(&self.directory)?;
             let Ok(mut target) = from(&self.root) else { return Ok(meant) };
-            // Waiters queue at the first name. That is the one that release 0.1.0 takes, as far as possible.
+            // Waiters queue at the first name. That is the one that `leasehold run` takes, as far as possible.
             meant.extents.iter().for_each(|extent| target.add(extent.clone()));
             return Ok(Target { extents: target.extents, ..meant });
         }

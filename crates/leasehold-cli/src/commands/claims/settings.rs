@@ -59,7 +59,7 @@ pub(super) fn has_root_above(folder: &Path) -> bool {
     roots.any(|root| folder.join(root).canonicalize().is_ok_and(is_above))
 }
 
-/// The program may have a name such as `leasehold-0.1.1`, and may stand in the script of another shell.
+/// The program may have a name such as `leasehold-0.2.0`, and may stand in the script of another shell.
 pub(crate) fn is_hook_command(command: &str) -> bool {
     let command = command.replace(['\'', '"'], "");
     let mut programs =

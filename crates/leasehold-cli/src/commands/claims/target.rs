@@ -1,8 +1,8 @@
 //! [`Target`]: a file, folder or other thing that can be claimed, and the names of its leases.
 //!
 //! Names of leases are compared byte for byte, and names of files are not. So every claim has a lease on the [folded](fold)
-//! path, where all spellings meet. It also covers the path as it is written and as it is on the disk, because release 0.1.0
-//! and `leasehold run` take those names.
+//! path, where all spellings meet. It also covers the path as it is written and as it is on the disk, because
+//! `leasehold run` takes those names.
 //!
 //! The mapping from files to names can never change, because the servers of two releases must exclude each other.
 

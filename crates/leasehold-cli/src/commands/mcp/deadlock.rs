@@ -110,7 +110,7 @@ fn find_obstacles(leases: &[Use], queue: &[Use], at: usize) -> Vec<Obstacles> {
     request.extents.iter().zip(&holders).map(obstacles).collect()
 }
 
-/// Tells requests apart, and orders them. An agent of release 0.1.0 gives no index, but has no sets either.
+/// Tells requests apart, and orders them.
 fn request_id(waiter: &Waiter) -> (u64, Party, Option<Extent>) {
     (waiter.info.queued_at, waiter.party.clone(), waiter.info.set.is_none().then(|| waiter.extent.clone()))
 }

@@ -59,7 +59,7 @@ impl Nesting {
         let listed = variables::value(OUTER_VARIABLE);
         let outer = match listed.as_ref().and_then(|listed| listed.strip_prefix(&format!("{program} "))) {
             Some(nodes) => nodes.split(' ').map(str::to_owned).collect(),
-            // Only the program has come through `ssh`, or the outer `run` is of an earlier release.
+            // Only the program has come through `ssh`.
             None => Vec::from_iter(program.strip_prefix(PROGRAM_PREFIX).map(str::to_owned)),
         };
         Self { program, outer }

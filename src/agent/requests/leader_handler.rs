@@ -235,7 +235,7 @@ impl From<ConsensusError> for RequestError {
             ConsensusError::NotLeader { .. } => Self::NotLeader { leader: None },
             ConsensusError::Refused(quota) => Self::Refused(quota),
             ConsensusError::Unknown(detail) => Self::Unknown(detail.into()),
-            ConsensusError::Stopped(detail) => Self::Stopped(detail),
+            ConsensusError::Stopped(detail) => Self::Stopped(detail.into()),
         }
     }
 }

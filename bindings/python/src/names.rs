@@ -1,7 +1,11 @@
 //! [`Names`]: what a lock is on.
 
 use futures_util::future::try_join_all;
-use leasehold::{ClusterHandle, LeaseRequest, Name, ReadError};
+use leasehold::{
+    ClusterHandle,
+    errors::ReadError,
+    leases::{LeaseRequest, Name},
+};
 use pyo3::prelude::*;
 
 /// How many reads `is_locked` sends together. They share their round trips, and leave room for the client's other requests.

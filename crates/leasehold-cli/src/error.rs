@@ -3,10 +3,11 @@
 use std::{io, net::ToSocketAddrs as _, process::ExitCode};
 
 use leasehold::{
-    AcquireError, ConfigError, ConfigFault, ConnectError, MemberError, ReadError, RecoverError, RevokeError,
-    StartError, StorageError,
     diagnostics::{Diagnose, Diagnostic, SettingNames},
-    errors::{Cause, Detail, InitError},
+    errors::{
+        AcquireError, Cause, ConfigError, ConfigFault, ConnectError, Detail, InitError, MemberError,
+        ReadError, RecoverError, RevokeError, StartError, StorageError,
+    },
     http::HttpError,
 };
 use rustix::io::Errno;

@@ -5,7 +5,9 @@ use std::{rc::Rc, time::Duration};
 use leasehold::{
     ClusterHandle, Lease,
     chaos::{DnsConditions, NemesisOp},
+    errors::LossReason,
     errors::{AcquireError, Cause},
+    members::MemberRole,
 };
 
 use super::harness::{CLIENT, Fleet, OTHER_CLIENT, Storage, TTL_MAX, tell};

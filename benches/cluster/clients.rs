@@ -3,8 +3,7 @@
 //! All clients come from one address. Each agent is the first in the lists of a third of them, as with a DNS name for all agents.
 //! So a third has to move when the leader is killed.
 //!
-//! `--clients=10000,tls` measures one [`Case`] instead of the usual ones, and can be repeated. This group uses only the
-//! interface of release 0.1.0, so that it can measure that one, too.
+//! `--clients=10000,tls` measures one [`Case`] instead of the usual ones, and can be repeated.
 
 mod access;
 #[cfg(feature = "tls")]
@@ -28,7 +27,7 @@ pub(crate) use self::{
 use crate::{
     Options,
     process_cluster::{ProcessCluster, Usage},
-    report::{Ratio, Report},
+    report::Report,
 };
 
 const TTL: Duration = Duration::from_secs(10);
@@ -126,7 +125,7 @@ pub(crate) fn measure(options: &Options, folder: &Path, report: &mut Report) {
 
 fn measure_case(case: Case, folder: &Path, report: &mut Report) {
     let access = Access::create(case.has_tls.then_some(folder), case.has_raised_quota);
-    let mut cluster = ProcessCluster::start_with(3, Some(folder), "no_wait", access.clone());
+    let mut cluster = ProcessCluster::start_with(3, Some(folder), "default", access.clone());
     let leader = cluster.leader();
     let mut agents = cluster.addresses().to_vec();
     agents.rotate_left(leader);
@@ -173,11 +172,7 @@ fn measure_case(case: Case, folder: &Path, report: &mut Report) {
     let after = usage(&mut cluster);
     let percent = (after.cpu_seconds - before.cpu_seconds) / start.elapsed().as_secs_f64() * 100.0;
     let kib = (after.resident_mib - empty.resident_mib) * 1024.0 / admitted.max(1) as f64;
-    report.against_release(
-        &name("memory of all agents for each client"),
-        format!("{kib:.1} KiB"),
-        Ratio::AtMost(0.5),
-    );
+    report.add(&name("memory of all agents for each client"), format!("{kib:.1} KiB"));
     report.add(&name("CPU of all agents at rest"), format!("{percent:.1} % of a core"));
     let lost: usize = process::call_all::<usize>(&mut processes, "count-lost").into_iter().sum();
     report.at_most(&name("leases lost at rest"), lost.to_string(), lost as f64, 0.0, "0");

@@ -34,7 +34,7 @@ fn compare_sizes(
     let mut runs: Vec<(usize, Figure)> = Vec::new();
     for at in in_turn(sizes.len(), options.pick(1, 3)) {
         let folder = tempfile::tempdir_in(folder).expect("a folder");
-        let mut cluster = ProcessCluster::start(Some(folder.path()), "no_wait");
+        let mut cluster = ProcessCluster::start(Some(folder.path()), "default");
         let leader = cluster.leader();
         let term: u64 = cluster.call(leader, "term");
         let mut figures = measure(&mut cluster, sizes[at]);

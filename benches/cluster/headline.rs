@@ -1,4 +1,4 @@
-//! The figures that are compared with earlier releases; their targets are ratios to 0.1.0. The group is short, because `against-release` repeats it often.
+//! The figures that are compared with the last release. The group is short, because `against-release` repeats it often.
 
 use std::{path::Path, thread, time::Duration};
 
@@ -10,7 +10,7 @@ use crate::{
     meter::Meter,
     overload,
     process_cluster::ProcessCluster,
-    report::{Ratio, Report, Samples},
+    report::{Report, Samples},
 };
 
 const TASKS: usize = 512;
@@ -19,32 +19,26 @@ pub(crate) const PAIRS_TO_FILL: usize = 100_000;
 const REST: Duration = Duration::from_millis(500);
 
 pub(crate) fn measure(options: &Options, folder: &Path, report: &mut Report) {
-    // A new cluster in memory only waits during its first 10 s. The other one is measured meanwhile.
+    // Each new cluster waits for 10 s, so both start at once.
     let mut in_memory = thread::scope(|scope| {
         scope.spawn(|| {
-            let mut cluster = ProcessCluster::start(Some(&folder.join("headline")), "no_wait");
-            idle_and_load(options, &mut cluster, "durable", 1.5, report);
+            let mut cluster = ProcessCluster::start(Some(&folder.join("headline")), "default");
+            idle_and_load(options, &mut cluster, "durable", report);
             latency(&mut cluster, folder, report);
             clients(options, &cluster, report);
             watchers(&mut cluster, report);
         });
         ProcessCluster::start(None, "default")
     });
-    idle_and_load(options, &mut in_memory, "memory", 1.7, report);
+    idle_and_load(options, &mut in_memory, "memory", report);
 }
 
-fn idle_and_load(
-    options: &Options,
-    cluster: &mut ProcessCluster,
-    kind: &str,
-    gain: f64,
-    report: &mut Report,
-) {
+fn idle_and_load(options: &Options, cluster: &mut ProcessCluster, kind: &str, report: &mut Report) {
     thread::sleep(REST);
     let agents = Meter::at_rest(cluster, Duration::from_secs(options.pick(1, 2)));
     let percent: f64 = agents.iter().map(|agent| agent.cpu_percent).sum();
     let name = format!("{kind}: idle CPU of all three agents");
-    report.against_release(&name, format!("{percent:.2} %"), Ratio::AtMost(1.0));
+    report.add(&name, format!("{percent:.2} %"));
 
     let (leader, meter) = (cluster.leader(), Meter::start(cluster));
     cluster.call::<usize>(leader, &format!("run-pairs {TASKS} {PAIRS_TO_FILL}"));
@@ -55,13 +49,13 @@ fn idle_and_load(
     report.add(&name("the leader"), format!("{:.1} MiB", added(0)));
     report.add(&name("a follower"), format!("{:.1} MiB", (added(1) + added(2)) / 2.0));
     let sum: f64 = (0..3).map(added).sum();
-    report.against_release(&name("all three"), format!("{sum:.1} MiB"), Ratio::AtMost(0.5));
+    report.add(&name("all three"), format!("{sum:.1} MiB"));
 
     let meter = Meter::start(cluster);
     let rate: f64 = cluster.call(leader, &format!("pairs {TASKS} {}", options.pick(1_000, 2_000)));
     let agents = meter.read(cluster);
     let name = format!("{kind}: pairs, {TASKS} tasks at the leader");
-    report.against_release(&name, format!("{rate:.0} /s"), Ratio::AtLeast(gain));
+    report.add(&name, format!("{rate:.0} /s"));
     let cores = agents.iter().map(|agent| agent.cpu_percent / 100.0).sum::<f64>();
     let name = format!("{kind}: CPU time of all three agents for each pair");
     report.add(&name, format!("{:.1} µs", cores / rate * 1e6));
@@ -107,7 +101,7 @@ fn latency(cluster: &mut ProcessCluster, folder: &Path, report: &mut Report) {
     baseline::concurrent_syncs(folder, 3, SLICE, &mut syncs);
     let floor = baseline::tcp_round_trip(SLICE / 2).p50() + syncs.p50();
     let name = "durable: acquire of one task at the leader, p50";
-    report.against_release(name, format!("{acquire:.3} ms"), Ratio::AtMost(1.0));
+    report.add(name, format!("{acquire:.3} ms"));
     report.add("durable: its floor, a round trip and three syncs at once", format!("{floor:.3} ms"));
     report.add("durable: the acquire as a multiple of its floor", format!("{:.2} ×", acquire / floor));
 }

@@ -26,7 +26,7 @@ fn report_costs(options: &Options, cluster: &mut ProcessCluster, title: &str, re
 
 pub(crate) fn three_agents(options: &Options, folder: &Path, report: &mut Report) {
     for (kind, folder, timing) in
-        [("durable", Some(folder.join("idle")), "no_wait"), ("memory", None, "default")]
+        [("durable", Some(folder.join("idle")), "default"), ("memory", None, "default")]
     {
         let mut cluster = ProcessCluster::start(folder.as_deref(), timing);
         report_costs(options, &mut cluster, &format!("3 agents, {kind}"), report);

@@ -22,7 +22,6 @@
 )]
 
 mod agent_commands;
-#[cfg(feature = "discovery")]
 mod agents;
 #[cfg(feature = "allocations")]
 mod allocations;
@@ -41,7 +40,6 @@ mod overload;
 mod process_cluster;
 mod report;
 mod scale;
-#[cfg(feature = "shards")]
 mod shards;
 mod speed;
 mod tasks;
@@ -67,9 +65,7 @@ const GROUPS: &[(&str, Measure)] = &[
     ("expiry", |options, _, report| block_on(failures::expiry(options, report))),
     ("failover", failures::failover),
     ("idle", idle::three_agents),
-    #[cfg(feature = "discovery")]
     ("agents", agents::measure),
-    #[cfg(feature = "discovery")]
     ("silent-leader", agents::check_silent_leader),
     ("clients", clients::measure),
     ("overload", overload::measure),
@@ -79,7 +75,6 @@ const GROUPS: &[(&str, Measure)] = &[
     ("disk", |options, folder, report| block_on(disk::measure(options, folder, report))),
     ("learners", |options, folder, report| block_on(scale::learners(options, folder, report))),
     ("snapshot", |options, folder, report| block_on(scale::snapshot(options, folder, report))),
-    #[cfg(feature = "shards")]
     ("shards", |options, folder, report| block_on(shards::rebalancing(options, folder, report))),
 ];
 

@@ -28,7 +28,7 @@ pub(crate) fn measure(options: &Options, folder: &Path, report: &mut Report) {
         (Duration::from_secs(options.pick(6, 10)), Duration::from_secs(options.pick(5, 10)));
     for (clients, tasks) in LOADS {
         let folder = tempfile::tempdir_in(folder).expect("a folder");
-        let mut cluster = ProcessCluster::start(Some(folder.path()), "no_wait");
+        let mut cluster = ProcessCluster::start(Some(folder.path()), "default");
         let agents = cluster.addresses().to_vec();
         let load = thread::spawn(move || {
             block_on(async {

@@ -32,22 +32,12 @@ pub(crate) const AGENT_ARG: &str = "--one-agent";
 #[derive(Clone, Copy, serde::Serialize, serde::Deserialize)]
 enum Forming {
     Founders,
-    #[cfg(feature = "discovery")]
-    Discovery {
-        ttl_max: Duration,
-    },
+    Discovery { ttl_max: Duration },
 }
 
 fn timing_of(name: &str) -> Timing {
     match name {
         "fast_lan" => Timing::fast_lan(),
-        // The first grant doesn't wait 10 s for the leases of an earlier cluster. Only for agents with data directories,
-        // because in memory the same default limits the ttl.
-        "no_wait" => {
-            let mut timing = Timing::default();
-            timing.ttl_max_default = Duration::ZERO;
-            timing
-        }
         _ => Timing::default(),
     }
 }
@@ -66,7 +56,6 @@ pub(crate) fn run_agent(args: &[String]) {
 
     let builder = match serde_json::from_str::<Forming>(forming).expect("a way to form the cluster") {
         Forming::Founders => agent_builder(at, &addresses, folder.as_deref(), timing_of(timing)),
-        #[cfg(feature = "discovery")]
         Forming::Discovery { ttl_max } => crate::agents::agent_builder(at, &addresses, ttl_max),
     };
     let agent = runtime.block_on(access.agent(builder, &format!("agent-{at}")).start()).expect("an agent");
@@ -159,7 +148,6 @@ impl ProcessCluster {
     }
 
     /// Starts agents that discover each other, and keep their state in memory.
-    #[cfg(feature = "discovery")]
     pub(crate) fn start_with_discovery(count: usize, access: Access, ttl_max: Duration) -> Self {
         let cluster = Self {
             addresses: free_addresses(count),

@@ -13,20 +13,11 @@ pub(crate) fn in_turn(cases: usize, rounds: usize) -> impl Iterator<Item = usize
         .flat_map(move |round| (0..cases).map(move |at| if round % 2 == 0 { at } else { cases - 1 - at }))
 }
 
-/// A target for the ratio of a figure to that of release 0.1.0. Only `against-release` can check it.
-#[derive(Clone, Copy, serde::Serialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Ratio {
-    AtLeast(f64),
-    AtMost(f64),
-}
-
 struct Row {
     name: String,
     value: String,
     target: String,
     result: String,
-    ratio_to_release: Option<Ratio>,
 }
 
 impl Row {
@@ -40,7 +31,6 @@ impl Row {
             "value": self.value,
             "figure": figure,
             "unit": unit,
-            "ratio_to_release": self.ratio_to_release,
         })
     }
 }
@@ -56,15 +46,6 @@ impl Report {
     /// Adds a value without a target.
     pub(crate) fn add(&mut self, name: &str, value: String) {
         self.push(name, value, String::new(), String::new());
-    }
-
-    /// Adds a value whose target is a ratio.
-    pub(crate) fn against_release(&mut self, name: &str, value: String, ratio: Ratio) {
-        let target = match ratio {
-            Ratio::AtLeast(ratio) => format!("≥ {ratio} × release 0.1.0"),
-            Ratio::AtMost(ratio) => format!("≤ {ratio} × release 0.1.0"),
-        };
-        self.push(name, value, target, String::new()).ratio_to_release = Some(ratio);
     }
 
     /// Adds a value that must not exceed its target.
@@ -99,10 +80,9 @@ impl Report {
     }
 
     /// Also prints the row at once, because a run takes minutes.
-    fn push(&mut self, name: &str, value: String, target: String, result: String) -> &mut Row {
+    fn push(&mut self, name: &str, value: String, target: String, result: String) {
         eprintln!("  {name}: {value} {result}");
-        self.rows.push(Row { name: name.to_owned(), value, target, result, ratio_to_release: None });
-        self.rows.last_mut().expect("the new row")
+        self.rows.push(Row { name: name.to_owned(), value, target, result });
     }
 
     /// Prints all rows in one line.

@@ -13,10 +13,7 @@ pub(crate) fn latency_and_throughput(options: &Options, folder: &Path, durable: 
     let kind = if durable { "durable" } else { "memory" };
     let folder = folder.join(kind);
     std::fs::create_dir_all(&folder).expect("a folder");
-    let mut cluster = ProcessCluster::start(
-        durable.then_some(folder.as_path()),
-        if durable { "no_wait" } else { "default" },
-    );
+    let mut cluster = ProcessCluster::start(durable.then_some(folder.as_path()), "default");
     let leader = cluster.leader();
     let follower = (leader + 1) % 3;
     let (duration, rounds) = (options.duration(), options.pick(1, 3));

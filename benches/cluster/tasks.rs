@@ -15,7 +15,7 @@ const TASKS: [usize; 11] = [16, 32, 48, 63, 64, 65, 80, 128, 256, 512, 2_048];
 pub(crate) fn measure(options: &Options, folder: &Path, report: &mut Report) {
     throughput(options, ProcessCluster::start(None, "default"), "memory", report);
     if options.long {
-        throughput(options, ProcessCluster::start(Some(&folder.join("tasks")), "no_wait"), "durable", report);
+        throughput(options, ProcessCluster::start(Some(&folder.join("tasks")), "default"), "durable", report);
     }
 }
 

@@ -5,8 +5,7 @@ use std::{rc::Rc, time::Duration};
 use leasehold::{
     ClusterHandle, Lease,
     chaos::{DnsConditions, NemesisOp},
-    errors::LossReason,
-    errors::{AcquireError, Cause},
+    errors::{AcquireError, Cause, LossReason},
     members::MemberRole,
 };
 

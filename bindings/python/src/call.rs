@@ -10,7 +10,7 @@ use std::{
 
 use pyo3::{
     IntoPyObjectExt as _,
-    exceptions::{PyRuntimeError, PyTimeoutError, PyValueError},
+    exceptions::{PyImportError, PyRuntimeError, PyTimeoutError, PyValueError},
     prelude::*,
 };
 use tokio::{runtime::Runtime, task::AbortHandle};
@@ -189,10 +189,16 @@ where
 
 /// Whether Python runs signal handlers on this thread. `threading.main_thread` can be another one, as in a server that embeds
 /// Python.
-fn handles_signals(py: Python<'_>) -> bool {
+fn handles_signals(py: Python<'_>) -> PyResult<bool> {
+    // An import hook runs Python code, and so the handler of a pending signal. Only at the interpreter's end does the import itself fail.
+    let module = match py.import("_signal") {
+        Err(error) if error.is_instance_of::<PyImportError>(py) => return Ok(true),
+        module => module?,
+    };
+
     // `None` is no handler, so this changes nothing. But first, the call refuses all other threads with `ValueError`.
-    let result = py.import("_signal").and_then(|module| module.call_method1("signal", (SIGINT, py.None())));
-    !result.is_err_and(|error| error.is_instance_of::<PyValueError>(py))
+    let result = module.call_method1("signal", (SIGINT, py.None()));
+    Ok(!result.is_err_and(|error| error.is_instance_of::<PyValueError>(py)))
 }
 
 #[pymethods]
@@ -235,10 +241,13 @@ impl Call {
             }
 
             // Each waking takes the GIL, so a few thousand waiting threads would leave the program no time.
-            if !handles_signals(py) {
-                interval = Duration::MAX;
-            }
-            let interrupted = match py.check_signals() {
+            let checked = py.check_signals().and_then(|()| {
+                if !handles_signals(py)? {
+                    interval = Duration::MAX;
+                }
+                Ok(())
+            });
+            let interrupted = match checked {
                 Ok(()) if deadline.is_none_or(|deadline| now() < deadline) => continue,
                 Ok(()) => PyTimeoutError::new_err("the call has not ended in time"),
                 Err(interrupted) => interrupted,

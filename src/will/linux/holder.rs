@@ -19,7 +19,7 @@ use rustix::fs::{FlockOperation, flock};
 
 use super::folder::{self, EXTENSION, Folder, NEW_EXTENSION};
 use crate::{
-    runtime::{self, lock},
+    runtime::{self, Stopwatch, lock},
     types::{Diagnostic, text},
     will::{
         Entry, FOLDER_VARIABLE,
@@ -27,8 +27,11 @@ use crate::{
     },
 };
 
-/// How long a write to a disk may hold up the thread that also renews the leases. It happens once in each stall.
-const DISK_WRITE_TIME_MAX: Duration = Duration::from_millis(200);
+/// How long slow writes to a disk may hold up the thread that also renews the leases, in each [`BUDGET_PERIOD`].
+const SLOW_WRITES_BUDGET: Duration = Duration::from_millis(200);
+const BUDGET_PERIOD: Duration = Duration::from_secs(1);
+/// Quicker writes don't count, so that a healthy disk takes any number.
+const SLOW_WRITE_MIN: Duration = Duration::from_millis(5);
 
 /// See [`crate::will::Slot`].
 pub(crate) struct Slot {
@@ -43,7 +46,7 @@ struct ProcessWill {
     slots: Mutex<Slots>,
     /// The slots that were dropped since the last write.
     dropped: Mutex<Vec<usize>>,
-    disk: DiskWrites<Result<Slot, Diagnostic>>,
+    disk: Mutex<DiskWrites<Result<Slot, Diagnostic>>>,
     /// A forked child inherits this memory, maybe with a locked mutex. It keeps its parent's lock, and writes a will of its own here.
     of_child: OnceLock<Box<ProcessWill>>,
 }
@@ -57,8 +60,13 @@ pub(super) struct Slots {
     free: VecDeque<usize>,
 }
 
-/// Runs writes on another thread, so that a stalled disk doesn't stop the caller. Has the last one, if that was late.
-pub(super) struct DiskWrites<T>(Mutex<Option<Receiver<T>>>);
+/// Runs writes on another thread, so that a slow or stalled disk doesn't stop the caller.
+pub(super) struct DiskWrites<T> {
+    /// The last write, if its caller has given up.
+    late: Option<Receiver<T>>,
+    period: Stopwatch,
+    budget: Duration,
+}
 
 /// A descriptor to write with. It doesn't have the lock.
 struct WillFile {
@@ -76,7 +84,7 @@ impl Slot {
             return will.write(entry, &folder);
         }
         let path = folder.path.clone();
-        will.disk.run(move || will.write(entry, &folder)).unwrap_or_else(|| {
+        lock(&will.disk).run(move || will.write(entry, &folder)).unwrap_or_else(|| {
             Err(text!["the disk of {path:?} is too slow for a will"]
                 .help(format!("name a folder on a tmpfs in {FOLDER_VARIABLE}")))
         })
@@ -113,22 +121,31 @@ impl ProcessWill {
 
 impl<T> Default for DiskWrites<T> {
     fn default() -> Self {
-        Self(Mutex::new(None))
+        Self { late: None, period: Stopwatch::start(), budget: SLOW_WRITES_BUDGET }
     }
 }
 
 impl<T: Send + 'static> DiskWrites<T> {
-    /// `None` if the write is late. Until a late one has ended, no other begins.
-    pub(super) fn run(&self, write: impl FnOnce() -> T + Send + 'static) -> Option<T> {
-        let mut late = lock(&self.0);
-        if late.as_ref().is_some_and(|late| matches!(late.try_recv(), Err(TryRecvError::Empty))) {
+    /// `None` if the budget is used up. Until a late write has ended, no other begins.
+    pub(super) fn run(&mut self, write: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+        if self.period.elapsed() >= BUDGET_PERIOD {
+            (self.period, self.budget) = (Stopwatch::start(), SLOW_WRITES_BUDGET);
+        }
+        let is_stalled =
+            self.late.as_ref().is_some_and(|late| matches!(late.try_recv(), Err(TryRecvError::Empty)));
+        if is_stalled || self.budget.is_zero() {
             return None;
         }
 
         let (sender, receiver) = mpsc::sync_channel(1);
+        let waited = Stopwatch::start();
         drop(runtime::spawn_blocking(move || drop(sender.send(write()))));
-        let result = receiver.recv_timeout(DISK_WRITE_TIME_MAX).ok();
-        *late = result.is_none().then_some(receiver);
+        let result = receiver.recv_timeout(self.budget).ok();
+        self.late = result.is_none().then_some(receiver);
+
+        if waited.elapsed() >= SLOW_WRITE_MIN {
+            self.budget = self.budget.saturating_sub(waited.elapsed());
+        }
         result
     }
 }

@@ -88,7 +88,7 @@ impl Paths {
 
     /// Locks the file and takes the next token. `None` if the file is locked.
     fn try_acquire(&self) -> io::Result<Option<(LockedFile, Token)>> {
-        self.lock.check().map_err(|cause| io::Error::other(cause.to_string()))?;
+        self.lock.check().map_err(|cause| io::Error::new(io::ErrorKind::InvalidData, cause.to_string()))?;
         let file = open_lock_file(self.lock.get(), self.dir())?;
         if !try_lock(&file)? {
             return Ok(None);

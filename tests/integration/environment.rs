@@ -254,6 +254,7 @@ async fn state_that_exists_only_in_the_later_working_directory_is_never_started_
     std::env::set_current_dir(&second).unwrap();
     fs::write("lease", "").unwrap();
     fs::create_dir("data").unwrap();
+    assert!(!file_lease.acquire().await.unwrap_err().is_retryable());
     let mut errors = vec![
         file_lease.acquire().await.unwrap_err().to_string(),
         builder.start().await.unwrap_err().to_string(),

@@ -38,7 +38,7 @@ pub enum Cause {
     LeasesReleased = 5,
     /// The cluster works, and waits for the leases of an older one.
     OlderLeases = 6,
-    /// The asked agent is still starting.
+    /// The asked agent serves no requests: it is still starting, or is shutting down.
     Starting = 7,
     /// An agent has rejected the connection, for example because of its cluster name.
     Rejected = 8,

@@ -37,8 +37,7 @@ fn start_cluster(links: Links, folder: &Path, is_durable: bool) -> ProcessCluste
     fs::create_dir_all(folder).expect("a folder");
     let access = Access::create(Some(folder), false);
     let addresses = hosts.iter().map(|host| format!("{host}:{PORT}")).collect();
-    let timing = "default";
-    ProcessCluster::start_at(addresses, Some(network), is_durable.then_some(folder), timing, access)
+    ProcessCluster::start_at(addresses, Some(network), is_durable.then_some(folder), "default", access)
 }
 
 pub(crate) fn measure(options: &Options, folder: &Path, report: &mut Report) {

@@ -47,7 +47,7 @@ pub enum StorageError {
         /// Its former content.
         detail: String,
     },
-    /// A file has a format that this program can't read. [`migrate`](crate::migrate) converts a directory of format 3.
+    /// A file has a format that this program can't read. [`migrate`](crate::upgrades::migrate) converts a directory of format 3.
     FormatVersion {
         /// The file.
         path: PathBuf,
@@ -120,7 +120,7 @@ fn format_remedy(path: &Path, found: u8, supported: u8) -> Diagnostic {
     match path.parent().filter(|_| found == FORMAT_3 && path.ends_with(IDENTITY)) {
         Some(dir) => text!["which this program must convert first"].help(text![
             "stop all agents of the cluster, and run `leasehold migrate --data-dir {dir:?}` for each of \
-             them (in a program, call `leasehold::migrate`)"
+             them (in a program, call `leasehold::upgrades::migrate`)"
         ]),
         None if crate::codec::is_retired(found) => text!["which is older than release 0.1.0"].help(text![
             "this program reads version {supported}, and `leasehold migrate` converts only a whole data \

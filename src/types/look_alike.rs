@@ -8,7 +8,7 @@
 //! tools warn, too. Tables quote such a name with [`escape`].
 //!
 //! ```
-//! use leasehold::look_alike;
+//! use leasehold::leases::look_alike;
 //!
 //! assert_eq!(look_alike::warning("orders"), None);
 //! assert!(look_alike::warning("orders ").is_some());

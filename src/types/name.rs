@@ -184,7 +184,7 @@ macro_rules! name_type {
 name_type! {
     /// The name of a lease: 1 to [`NAME_BYTES_MAX`] bytes of UTF-8, no control characters.
     ///
-    /// Names are compared byte for byte; see [`look_alike`](crate::look_alike).
+    /// Names are compared byte for byte; see [`look_alike`](crate::leases::look_alike).
     Name, "the lease's name", NAME_BYTES_MAX, |text| Name::new(text)
 }
 

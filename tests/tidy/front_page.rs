@@ -28,7 +28,7 @@ fn front_page_has_few_types_and_all_others_are_in_a_module() {
     let (shown, hidden) = reexported_types("src/lib.rs");
     let (grouped, _) = reexported_types("src/interface/groups.rs");
     assert!(shown.contains("Agent") && shown.len() <= TYPES_MAX, "{shown:?}");
-    assert!(hidden.contains("Timing"), "the search is broken: {hidden:?}");
+    assert!(hidden.contains("Access"), "the search is broken: {hidden:?}");
     let missing: Vec<_> = hidden.difference(&grouped).collect();
     assert!(missing.is_empty(), "add these to a module in src/interface/groups.rs: {missing:?}");
 }

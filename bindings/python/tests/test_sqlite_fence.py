@@ -1,6 +1,5 @@
 """`SqlFence` in each mode of sqlite3, which differ between versions of Python. tests/fences/ has its other tests."""
 
-import pickle
 import sqlite3
 import sys
 from contextlib import closing
@@ -33,5 +32,3 @@ def test_fence_commits_only_its_own_transactions(tmp_path, mode, journal):
             SqlFence.open(connection, "notes", 11)
         assert other.execute("SELECT * FROM note").fetchall() == [("committed",)]
         assert connection.execute("SELECT * FROM note").fetchall() == [("committed",), ("pending",)]
-
-

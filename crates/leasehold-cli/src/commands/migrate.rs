@@ -66,7 +66,7 @@ pub(crate) struct MigrateArgs {
 }
 
 pub(crate) fn migrate(MigrateArgs { data_dir }: &MigrateArgs) -> Result<(), CliError> {
-    match leasehold::migrate(data_dir) {
+    match leasehold::upgrades::migrate(data_dir) {
         Ok(Migration::Migrated { old_content, .. }) => output::print_line(&format!(
             "migrated: an agent can start with {data_dir:?}\n\
              the old content is in {old_content:?}\n\

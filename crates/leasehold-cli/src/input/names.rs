@@ -1,6 +1,6 @@
 //! Warns about names on the command line that look like other names.
 
-use leasehold::look_alike;
+use leasehold::leases::look_alike;
 
 use crate::args::{CertsArgs, CertsCommand, Command};
 

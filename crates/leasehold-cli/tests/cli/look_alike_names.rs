@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use leasehold::look_alike;
+use leasehold::leases::look_alike;
 use unicode_normalization::UnicodeNormalization as _;
 
 use crate::{

@@ -50,7 +50,7 @@ pub(crate) fn quote_extent(project: &Project, extent: &Extent) -> String {
 
 /// Such as `laptop/17 (caller "reviewer")`.
 pub(crate) fn describe_party(agent: &AgentName, party: &Party, reader: Option<&Party>) -> String {
-    let agent = leasehold::look_alike::escape(agent.as_str());
+    let agent = leasehold::leases::look_alike::escape(agent.as_str());
     match &party.caller {
         _ if reader == Some(party) => "you".to_owned(),
         Some(caller) => format!("{agent} (caller {caller:?})"),

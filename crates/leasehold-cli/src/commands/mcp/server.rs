@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use leasehold::look_alike;
+use leasehold::leases::look_alike;
 use percent_encoding::percent_decode_str;
 use rmcp::{
     ErrorData, RoleServer, ServerHandler,

@@ -184,7 +184,7 @@ impl Reporter {
         }
         let holder = holder.as_ref().map_or_else(String::new, |holder| {
             let since = output::format_time(holder.since);
-            let agent = leasehold::look_alike::escape(holder.agent.as_str());
+            let agent = leasehold::leases::look_alike::escape(holder.agent.as_str());
             format!(", held by {agent} since {since} with token {}", holder.token)
         });
         let queue = if requested.is_plain() { String::new() } else { format!("; now for {name:?}") };

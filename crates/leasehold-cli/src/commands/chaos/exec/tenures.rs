@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use leasehold::look_alike::escape;
+use leasehold::leases::look_alike::escape;
 
 use crate::commands::chaos::harness::hosts::replica_name;
 

@@ -48,7 +48,7 @@ use crate::{
 const CHECK_PAUSE: (Duration, Duration) = (Duration::from_millis(800), Duration::from_millis(1_200));
 /// How long an agent waits for the log entry that registers it, before it asks again.
 const ENTRY_TIMEOUT: Duration = Duration::from_secs(1);
-const ENTRY_POLL: Duration = Duration::from_millis(2);
+const NEWS_POLL: Duration = Duration::from_millis(3);
 /// An agent that hears no leader for this many of the longest election timeouts asks whether it is still a member.
 const SILENT_ELECTIONS: u32 = 20;
 /// In a large fleet, only this many failed passes are followed by a short pause. Each pass opens new connections there.
@@ -171,11 +171,13 @@ impl Registration {
             }
             let wanted = self.wanted(&membership);
             let is_registered = self.is_registered(&membership);
+            let leader = self.consensus.leadership().leader;
             // A leader without a quorum may have been replaced. While it transfers its leadership, it sends no heartbeats,
             // and no response tells it so.
-            let has_leader =
-                self.consensus.last_leader_message() > last_message || self.consensus.has_recent_quorum_ack();
-            if is_registered && has_leader || self.lifecycle.is_closing() {
+            let has_leader = || {
+                self.consensus.last_leader_message() > last_message || self.consensus.has_recent_quorum_ack()
+            };
+            if is_registered && has_leader() || self.lifecycle.is_closing() {
                 return Ok(());
             }
             // A founder with an empty log is registered by the coordinator of the bootstrap.
@@ -217,16 +219,18 @@ impl Registration {
                 progress.report(self.settings.clock.as_ref(), &wait.advice());
             }
 
-            // The entry of an accepted registration usually arrives within milliseconds.
-            let entry = async {
-                if accepted_at != Some(now) || is_registered {
+            // A leader and the entry usually come within milliseconds. Later pauses save the CPU time of a fleet that waits.
+            let news = async {
+                if accepted_at != Some(now) && now.since(start) >= RETRY_PAUSE.1 {
                     return std::future::pending().await;
                 }
-                while !self.is_registered(&self.consensus.membership()) {
-                    runtime::sleep(ENTRY_POLL).await;
+                while self.consensus.leadership().leader == leader
+                    && !(has_leader() && self.is_registered(&self.consensus.membership()))
+                {
+                    runtime::sleep(NEWS_POLL).await;
                 }
             };
-            runtime::select2(sleep_between(pause), entry).await;
+            runtime::select2(sleep_between(pause), news).await;
         }
     }
 

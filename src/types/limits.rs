@@ -151,6 +151,7 @@ pub const HTTP_CONNECTIONS_MAX: usize = 256;
 pub const HTTP_WATCHES_MAX: usize = 128;
 /// The work that reads over HTTP can cause at the same time, and so can renewals. A list costs half of this number of units, and any
 /// other request one.
+#[cfg(feature = "http")]
 pub(crate) const HTTP_WORK_UNITS: u32 = CALLER_WORK_UNITS;
 /// The maximum size of the header of an HTTP request, in bytes. hyper needs at least 8 KiB.
 pub const HTTP_HEADER_BYTES_MAX: usize = 16 * 1024;
@@ -179,6 +180,7 @@ pub const TLS_FILE_BYTES_MAX: usize = 1024 * 1024;
 /// The interval at which an agent checks whether its certificate files have changed.
 pub const TLS_RELOAD_EVERY: Duration = Duration::from_secs(10);
 /// A failed handshake causes this check immediately, but at most once in this time.
+#[cfg(feature = "tls")]
 pub(crate) const TLS_RELOAD_PAUSE: Duration = Duration::from_secs(1);
 /// The interval at which an agent checks the certificates of open connections. It closes a connection if the
 /// peer's certificate has expired, or if its authority is not trusted any more.
@@ -186,6 +188,7 @@ pub const TLS_RECHECK_EVERY: Duration = Duration::from_secs(5);
 /// An agent warns when its own certificate expires within this time.
 pub const TLS_EXPIRY_WARNING: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 /// The interval between these warnings.
+#[cfg(feature = "tls")]
 pub(crate) const TLS_EXPIRY_REMINDER: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The longest time between two checks of the leader's deadlines. So a leader that was stalled notices this

@@ -56,6 +56,8 @@ fn follower_that_commits_do_not_need_gets_batches_until_the_other_one_stalls() {
         let (fast, late) = ((leader + 1) % 3, (leader + 2) % 3);
         make_late(&sim, leader, late);
         let agent = sim.ready(leader).await;
+        // After the entries of the start, the leader may still pause for the fast follower. The other one would then stay ahead.
+        sim.sleep(S).await;
         let acquire_fifty = async || {
             let began = sim.now();
             for _ in 0..25 {

@@ -24,6 +24,8 @@ use crate::{
 const AFTERMATH: Duration = Duration::from_secs(2);
 /// A rolling restart replaces the agents in this many groups.
 const WAVES: usize = 5;
+/// How long each group is down. The bounds are for each second, so they hold only for a given pace of restarts.
+const DOWNTIME: Duration = Duration::from_millis(700);
 const VOTERS: usize = 5;
 
 /// How many other agents an agent may call in one phase: the voters and relays, its samples, and two more for every five seconds
@@ -90,6 +92,7 @@ impl Crowd {
         for wave in 0..WAVES {
             let agents: Vec<usize> = (wave..self.size).step_by(WAVES).collect();
             self.stop(&agents).await;
+            self.sim.sleep(DOWNTIME).await;
             agents.iter().for_each(|agent| self.start(*agent));
             self.all_hold().await;
         }

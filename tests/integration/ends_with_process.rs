@@ -31,23 +31,28 @@ const LONG: Duration = Duration::from_secs(3_600);
 const MANY_ACQUIRES: u64 = 500;
 
 /// A child process, which is killed when this value is dropped.
-struct Holder(Child);
+struct Holder {
+    child: Child,
+    _temporary_files: TempDir,
+}
 
 impl Holder {
     /// Returns when the child is ready. The story is also the name of its lease. No agent of the cluster sees a named `folder`.
     async fn start(story: &str, cluster: &Cluster, folder: Option<&Path>) -> Self {
+        let temporary_files = TempDir::new().unwrap();
         let child = Command::new(env::current_exe().unwrap())
             .args(CHILD_ARGUMENTS)
+            .env("TMPDIR", temporary_files.path())
             .env(CHILD_TASK, format!("{story} {}", cluster.addresses.join(" ")))
             .envs(folder.map(|folder| ("LEASEHOLD_WILL_DIR", folder)))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn();
-        let mut holder = Self(child.unwrap());
+        let mut holder = Self { child: child.unwrap(), _temporary_files: temporary_files };
 
         let wait = tokio::task::spawn_blocking(move || {
-            let output = BufReader::new(holder.0.stdout.as_mut().unwrap());
+            let output = BufReader::new(holder.child.stdout.as_mut().unwrap());
             let is_ready = output.lines().any(|line| line.unwrap().ends_with("ready"));
             assert!(is_ready, "{}", holder.kill());
             holder
@@ -57,18 +62,18 @@ impl Holder {
 
     /// Returns its log.
     fn kill(&mut self) -> String {
-        self.0.kill().unwrap();
-        self.0.wait().unwrap();
+        self.child.kill().unwrap();
+        self.child.wait().unwrap();
         let mut log = String::new();
-        self.0.stderr.take().unwrap().read_to_string(&mut log).unwrap();
+        self.child.stderr.take().unwrap().read_to_string(&mut log).unwrap();
         log
     }
 }
 
 impl Drop for Holder {
     fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
+        let _ = self.child.kill();
+        let _ = self.child.wait();
     }
 }
 
@@ -95,7 +100,8 @@ async fn child() {
     if story == "agent" {
         let builder = Agent::builder(format!("agent-of-{}", process::id()))
             .listen(free_addresses(1).remove(0))
-            .timing(first_cluster_timing());
+            .timing(first_cluster_timing())
+            .data_dir(env::temp_dir().join("data"));
         let agent = builder.join(addresses.iter().copied()).learner_only(true).start().await.unwrap();
         return hold(request(&agent, story).acquire().await.unwrap()).await;
     }
@@ -190,7 +196,7 @@ async fn living_process_and_lease_without_the_option_keep_their_names() {
     let _running = Holder::start("running", &cluster, None).await;
     let _closed = Holder::start("closed", &cluster, None).await;
     let paused = Holder::start("paused", &cluster, None).await;
-    kill_process(Pid::from_child(&paused.0), Signal::STOP).unwrap();
+    kill_process(Pid::from_child(&paused.child), Signal::STOP).unwrap();
     drop(Holder::start("without-option", &cluster, None).await);
 
     kill_a_witness(&cluster).await;

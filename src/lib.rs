@@ -89,6 +89,7 @@ pub use crate::{
 pub use crate::{
     error::AccessError,
     migration::{Migration, migrate},
+    transport::InProcessNetwork,
     types::look_alike,
     write_lease::{LocalLease, RaftLease, StoreLease, WriteLease, WriteLeaseProvider, access::Access},
 };

@@ -14,7 +14,7 @@ from support import Network, docker, inspect, run, unique_name, wait_for
 
 HOLDER = """
 import leasehold, os, sys, time
-with leasehold.connect(connect_within=120).lock(sys.argv[1], ttl=3600, ends_with_process=True):
+with leasehold.Client.from_env(connect_within=120).lock(sys.argv[1], ttl=3600, ends_with_process=True):
     print("holding as process", os.getpid(), flush=True)
     while not os.path.exists("/tmp/grow"):
         time.sleep(0.05)
@@ -35,7 +35,7 @@ class Machine:
         self.options = ["--user=0", f"--env=LEASEHOLD_SECRET={secret}", "--env=LEASEHOLD_CONNECT=agent:7100"]
 
         settings = ["--founder=agent:7100", "--advertise=agent:7100", "--listen=0.0.0.0:7100"]
-        settings += ["--ttl-max=1h", "--danger-holders-gone"]
+        settings += ["--data-dir=/data", "--danger-holders-gone"]
         self.agent = network.start("agent", *self.options, *self.shared, image, "agent", *settings)
 
     def hold(self, name: str, *options: str) -> str:

@@ -21,8 +21,8 @@
 //! released the name, and the release of the next holder would have to wait for that batch. So the two share one, and a handoff
 //! takes one commit instead of two. If its future is not polled, it is in the next batch, before all later acquires.
 //!
-//! **A command among many waiting sets** counts as several, because it may search them. Renewals wait until the committed entries are
-//! applied, so a batch has only a few such commands.
+//! **A command among many waiting sets** may search them. Renewals wait until the committed entries are applied, so a batch has only
+//! a few such commands. A request without one is the exception to the order of the queue: it passes those that don't fit.
 //!
 //! **Rejected:** two small batches at a time, which are slower; three large ones, which are no faster.
 
@@ -60,8 +60,8 @@ const SLOTS: usize = 2;
 /// A batch with this many commands is large.
 const LARGE_BATCH: usize = 64;
 const BATCH_MAX: usize = PROPOSALS_IN_FLIGHT_MAX / SLOTS;
-/// Searching this many waiting sets takes about as long as applying a plain command.
-const SETS_PER_COMMAND: usize = 32;
+/// Searching this many waiters takes about as long as applying a plain command.
+const WAITERS_PER_COMMAND: usize = 32;
 const _: () = assert!(BATCHED_REQUESTS_MAX <= BATCH_MAX);
 
 type WriteResult = ClientWriteResult<Types>;
@@ -154,15 +154,27 @@ fn pack<T>(items: Vec<T>, item_size: impl Fn(&T) -> usize + Copy, size_max: usiz
     groups
 }
 
-/// Divides the commands of a request into groups that fit into a batch, each with the number of commands that it counts as.
-fn groups_by_weight(table: &LeaseTable, commands: Vec<Entry>) -> Vec<(Vec<Entry>, usize)> {
-    let weight_of =
-        |entry: &Entry| BATCH_MAX.min(1 + table.sets_to_search(&entry.command) / SETS_PER_COMMAND);
-    let with_weight = |group: Vec<Entry>| {
-        let weight = group.iter().map(weight_of).sum();
-        (group, weight)
-    };
-    pack(commands, weight_of, BATCH_MAX).into_iter().map(with_weight).collect()
+/// How much of a batch some commands take.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct Weight {
+    commands: usize,
+    /// Their searches among waiting sets take as long as this many further commands.
+    searches: usize,
+}
+
+impl Weight {
+    /// The weight of as many of the first commands as fit into a batch, and of at least one.
+    fn of_first(table: &LeaseTable, commands: &[Entry]) -> Self {
+        let mut weight = Self::default();
+        for entry in commands {
+            let searches = BATCH_MAX.min(table.waiters_to_search(&entry.command) / WAITERS_PER_COMMAND);
+            if weight.searches + searches > BATCH_MAX {
+                break;
+            }
+            weight = Self { commands: weight.commands + 1, searches: weight.searches + searches };
+        }
+        weight
+    }
 }
 
 /// The log entry with these parts, of which there is at least one. It has the slot until it is applied or rejected.
@@ -262,15 +274,17 @@ impl ProposalQueue {
     }
 
     /// Returns the results of the commands, in their order. The last ones are missing if the node stops.
-    async fn propose(&self, commands: Vec<Entry>) -> Vec<Result<Outcome, ConsensusError>> {
+    async fn propose(&self, mut commands: Vec<Entry>) -> Vec<Result<Outcome, ConsensusError>> {
         let mut results = Vec::with_capacity(commands.len());
-        let groups = groups_by_weight(self.replica.read().table(), commands);
-        for (commands, weight) in groups {
-            let expected = results.len() + commands.len();
+        while !commands.is_empty() {
+            let weight = Weight::of_first(self.replica.read().table(), &commands);
+            let rest = commands.split_off(weight.commands);
+            let expected = results.len() + weight.commands;
             self.propose_in_one_batch(commands, weight, &mut results).await;
             if results.len() < expected {
                 break;
             }
+            commands = rest;
         }
         results
     }
@@ -278,7 +292,7 @@ impl ProposalQueue {
     async fn propose_in_one_batch(
         &self,
         commands: Vec<Entry>,
-        weight: usize,
+        weight: Weight,
         results: &mut Vec<Result<Outcome, ConsensusError>>,
     ) {
         let has_acquire = commands.iter().any(is_acquire);
@@ -329,7 +343,7 @@ impl ProposalQueue {
         }
     }
 
-    /// Removes the requests of the next batch from the queue, and returns them with their number of commands.
+    /// Removes the requests of the next batch from the queue, and returns them with the sum of their commands and searches.
     fn take_batch(&self) -> (Vec<Vec<Part>>, usize) {
         // The requests of this batch may have left a notification, which would start the next batch too early.
         let _ = runtime::is_ready(std::pin::pin!(self.entry_queued.notified()));
@@ -455,8 +469,8 @@ fn stopped() -> ConsensusError {
 /// Requests that wait for a slot, in the order of arrival, but those with acquires after all others. Its length needs no limit,
 /// because a pending future belongs to each request.
 struct WaitingProposals<T> {
-    /// Each request, and its number of commands. The key is whether it has acquires, and its number.
-    entries: BTreeMap<(bool, u64), (usize, T)>,
+    /// Each request, and its weight. The key is whether it has acquires, and its number.
+    entries: BTreeMap<(bool, u64), (Weight, T)>,
     last_number: u64,
 }
 
@@ -473,24 +487,37 @@ impl<T> Default for WaitingProposals<T> {
 }
 
 impl<T> WaitingProposals<T> {
-    fn push(queue: &Mutex<Self>, has_acquire: bool, commands: usize, request: T) -> QueueGuard<'_, T> {
+    fn push(queue: &Mutex<Self>, has_acquire: bool, weight: Weight, request: T) -> QueueGuard<'_, T> {
         let mut locked = lock(queue);
         locked.last_number += 1;
         let key = (has_acquire, locked.last_number);
-        locked.entries.insert(key, (commands, request));
+        locked.entries.insert(key, (weight, request));
         QueueGuard { queue, key }
     }
 
-    /// Removes the first requests. Also returns the number of their commands.
-    fn take(&mut self, count_max: usize) -> (Vec<T>, usize) {
-        let (mut requests, mut count) = (Vec::new(), 0);
-        while let Some(first) = self.entries.first_entry().filter(|first| count + first.get().0 <= count_max)
+    /// Removes the first requests, with up to `max` commands and as many searches. Also returns the sum of both.
+    fn take(&mut self, max: usize) -> (Vec<T>, usize) {
+        let (mut requests, mut taken) = (Vec::new(), Weight::default());
+        let (mut from, mut may_search) = ((false, 0), true);
+        while let Some((&key, &(weight, _))) =
+            self.entries.range(from..).find(|(_, (weight, _))| may_search || weight.searches == 0)
         {
-            let (commands, request) = first.remove();
-            count += commands;
-            requests.push(request);
+            if taken.commands + weight.commands > max {
+                break;
+            }
+
+            // The requests that search keep their order, so that small ones can't starve a large one.
+            from = key;
+            if taken.searches + weight.searches > max {
+                may_search = false;
+                continue;
+            }
+
+            requests.extend(self.entries.remove(&key).map(|(_, request)| request));
+            taken.commands += weight.commands;
+            taken.searches += weight.searches;
         }
-        (requests, count)
+        (requests, taken.commands + taken.searches)
     }
 }
 
@@ -524,11 +551,15 @@ mod tests {
         types::{LeaseId, NameSet, Token},
     };
 
+    fn plain(commands: usize) -> Weight {
+        Weight { commands, searches: 0 }
+    }
+
     #[test]
     fn queue_returns_acquires_last_and_keeps_the_order_of_arrival() {
         let queue = Mutex::default();
         let [c, a, d, b, e] = [(true, "c"), (false, "a"), (true, "d"), (false, "b"), (true, "e")]
-            .map(|(is_acquire, entry)| WaitingProposals::push(&queue, is_acquire, 1, entry));
+            .map(|(is_acquire, entry)| WaitingProposals::push(&queue, is_acquire, plain(1), entry));
         // The client of this entry gives up.
         drop(d);
         assert_eq!(lock(&queue).take(3), (vec!["a", "b", "c"], 3));
@@ -540,10 +571,22 @@ mod tests {
     #[test]
     fn commands_of_one_request_stay_together_within_the_limit() {
         let queue = Mutex::default();
-        let _queued =
-            ["ab", "cd", "e"].map(|request| WaitingProposals::push(&queue, true, request.len(), request));
+        let _queued = ["ab", "cd", "e"]
+            .map(|request| WaitingProposals::push(&queue, true, plain(request.len()), request));
         assert_eq!(lock(&queue).take(3), (vec!["ab"], 2));
         assert_eq!(lock(&queue).take(3), (vec!["cd", "e"], 3));
+    }
+
+    #[test]
+    fn acquire_of_another_name_passes_the_searches_that_wait_for_later_batches() {
+        let queue = Mutex::default();
+        let _queued = [(false, 6, "a"), (false, 6, "b"), (false, 1, "c"), (true, 0, "other")].map(
+            |(has_acquire, searches, request)| {
+                WaitingProposals::push(&queue, has_acquire, Weight { commands: 1, searches }, request)
+            },
+        );
+        assert_eq!(lock(&queue).take(10), (vec!["a", "other"], 8));
+        assert_eq!(lock(&queue).take(10), (vec!["b", "c"], 9));
     }
 
     #[test]
@@ -558,13 +601,11 @@ mod tests {
             table.apply(number, 1, &entry(Command::Acquire(acquire)), &mut Vec::new());
         }
 
-        let sizes = |command: Command| -> Vec<usize> {
-            groups_by_weight(&table, vec![entry(command); 40]).iter().map(|(group, _)| group.len()).collect()
-        };
-        assert_eq!(sizes(Command::Cancel { lease_id: LeaseId::from_bits(9) }), [16, 16, 8]);
-        assert_eq!(sizes(Command::Release { lease_id: LeaseId::from_bits(2), exit_code: None }), [16, 16, 8]);
-        assert_eq!(sizes(Command::Acquire(Acquire::sample("b9", 0, "agent"))), [16, 16, 8]);
-        assert_eq!(sizes(Command::Acquire(Acquire::sample("other", 0, "agent"))), [40]);
+        let fitting = |command: Command| Weight::of_first(&table, &vec![entry(command); 40]).commands;
+        assert_eq!(fitting(Command::Cancel { lease_id: LeaseId::from_bits(9) }), 16);
+        assert_eq!(fitting(Command::Release { lease_id: LeaseId::from_bits(2), exit_code: None }), 16);
+        assert_eq!(fitting(Command::Acquire(Acquire::sample("b9", 0, "agent"))), 16);
+        assert_eq!(fitting(Command::Acquire(Acquire::sample("other", 0, "agent"))), 40);
     }
 
     #[test]

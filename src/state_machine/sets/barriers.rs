@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Demand, conflicts::Blocker};
+use super::{Demand, Lane};
 use crate::{
     state_machine::LeaseTable,
     types::{LeaseId, Mode, SetMember},
@@ -19,8 +19,8 @@ impl LeaseTable {
     pub(super) fn barrier_of(&mut self, member: &SetMember) -> Option<u64> {
         let covering = self.sets.wanted.covering(member.name.as_str());
         let first = covering
-            .filter(|lane| lane.has_exclusive() && (lane.is_subtree || !member.is_subtree))
-            .filter_map(|lane| lane.keys_from(0).find(|order| !self.is_shared_waiter(*order)))
+            .filter(|lane| lane.is_subtree || !member.is_subtree)
+            .filter_map(Lane::first_exclusive)
             .min()?;
 
         let waiter = self.sets.waiters.get(&first)?;
@@ -63,10 +63,8 @@ impl LeaseTable {
     }
 
     fn has_holder_that_waits(&self, member: &SetMember) -> bool {
-        self.blockers(member, Mode::Exclusive).any(|(_, blocker)| match blocker {
-            Blocker::Lease(lease) => self.programs.has_waiters(&lease.program()),
-            Blocker::Set(held) => self.programs.has_waiters(&held.lease.program()),
-            Blocker::LockDelay => false,
-        })
+        let mut holders =
+            self.blockers(member, Mode::Exclusive).filter_map(|(_, blocker)| blocker.program(u64::MAX));
+        holders.any(|program| self.programs.has_waiters(&program))
     }
 }

@@ -12,7 +12,7 @@
 
 use std::sync::Arc;
 
-use super::{Demand, Freed, SETS_VERSION, SetLease, SetWaiter, passing::LastSearch};
+use super::{Demand, Freed, SETS_VERSION, SetLease, SetWaiter, passing::Findings};
 use crate::{
     state_machine::{
         Acquire, CommandError, EndReason, FinalState, LeaseLocation, LeaseTable, Outcome, Revocation,
@@ -34,7 +34,7 @@ impl LeaseTable {
         }
 
         let demand = Demand::of_acquire(acquire, ctx.index);
-        if let Some([first, ..]) = self.grantable(&demand, &mut LastSearch::default()) {
+        if let Some([first, ..]) = self.grantable(&demand, &mut Findings::default()) {
             let request = self.accept_set(ctx, acquire, set, Placement::Grant)?;
             self.grant_set(ctx, request, &first.name, false);
             return Ok(self.answer_to_accepted(acquire));
@@ -140,7 +140,7 @@ impl LeaseTable {
         let waiter = Arc::unwrap_or_clone(self.sets.waiters.remove(&order)?);
         self.waiter_count = self.waiter_count.saturating_sub(1);
         self.programs.remove_waiter(&waiter.waiter);
-        self.sets.wanted.remove(&waiter.set, waiter.waiter.mode, order);
+        self.sets.wanted.remove(&waiter.set, order);
         self.sets.held_back.sets.remove(&order);
         Some(waiter)
     }
@@ -167,7 +167,7 @@ impl LeaseTable {
     ) -> Vec<Freed> {
         let Some(held) = self.sets.leases.remove(&token.get()) else { return Vec::new() };
         let SetLease { set, lease, .. } = &*held;
-        self.sets.held.remove(set, lease.mode, token.get());
+        self.sets.held.remove(set, token.get());
         self.usage.remove_set(set, &lease.owner, lease.extra_bytes());
         self.note_ended(ctx, set.first(), lease, (reason, None), Some(set.clone()));
         Freed::by_lease(set.members(), lease.mode)

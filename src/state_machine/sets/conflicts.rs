@@ -64,6 +64,11 @@ impl Demand {
         Self { mode: Mode::Exclusive, ..self }
     }
 
+    /// A waiter for a permit waits for all holders of its name.
+    pub(super) fn search_mode(&self) -> Mode {
+        if self.mode == Mode::Shared { Mode::Shared } else { Mode::Exclusive }
+    }
+
     pub(super) fn members(&self) -> &[SetMember] {
         match &self.names {
             Names::Plain(member) => std::slice::from_ref(member),
@@ -92,6 +97,17 @@ pub(super) enum Blocker<'a> {
     Lease(&'a LeaseRecord),
     Set(&'a SetLease),
     LockDelay,
+}
+
+impl Blocker<'_> {
+    /// The program that holds it. Sets count only if they have asked up to this index.
+    pub(super) fn program(self, asked_max: u64) -> Option<Program> {
+        match self {
+            Self::Lease(lease) => Some(lease.program()),
+            Self::Set(held) => (held.asked_at_index <= asked_max).then(|| held.lease.program()),
+            Self::LockDelay => None,
+        }
+    }
 }
 
 fn conflicts(mode: Mode, other: Mode) -> bool {
@@ -144,7 +160,7 @@ impl LeaseTable {
         plain.chain(self.blocking_sets(member, mode))
     }
 
-    fn blocking_sets<'a>(
+    pub(super) fn blocking_sets<'a>(
         &'a self,
         member: &'a SetMember,
         mode: Mode,
@@ -193,12 +209,10 @@ impl LeaseTable {
     ) -> impl Iterator<Item = (&'a Name, &'a SetWaiter)> {
         let (from, before) = (orders.start, orders.end);
         injected!(SetOvertaken => let before = 0);
-        let lanes = self.sets.wanted.overlapping(member);
-        lanes.filter(move |lane| mode != Mode::Shared || lane.has_exclusive()).flat_map(move |lane| {
-            let earlier = lane.keys_from(from).take_while(move |order| *order < before);
-            let waiters = earlier.filter_map(|order| self.sets.waiters.get(&order));
+        self.sets.wanted.overlapping(member).flat_map(move |lane| {
+            let earlier = lane.conflicting_from(from, mode).take_while(move |order| *order < before);
             let name = lane.name.max(&member.name);
-            waiters.filter(move |other| conflicts(mode, other.waiter.mode)).map(move |other| (name, &**other))
+            earlier.filter_map(move |order| Some((name, &**self.sets.waiters.get(&order)?)))
         })
     }
 
@@ -214,6 +228,27 @@ impl LeaseTable {
             let sets = self.sets_ahead(member, demand.mode, 0..demand.order);
             let queues = queues.map(|(name, first)| (name, Demand::of_plain(name, first)));
             queues.chain(sets.map(|(name, other)| (name, Demand::of_set(other))))
+        })
+    }
+
+    /// The same, but each line of sets ends with its first exclusive one. The rest of the line waits for that one.
+    pub(super) fn first_waiters_ahead<'a>(
+        &'a self,
+        members: &'a [SetMember],
+        demand: &'a Demand,
+    ) -> impl Iterator<Item = Demand> {
+        let before = demand.order;
+        injected!(SetOvertaken => let before = 0);
+        members.iter().flat_map(move |member| {
+            let queues = self.queues_ahead(member, demand).map(|(name, first)| Demand::of_plain(name, first));
+            let orders = self.sets.wanted.overlapping(member).flat_map(move |lane| {
+                let last = lane.first_exclusive().unwrap_or(u64::MAX);
+                lane.conflicting_from(0, demand.mode)
+                    .take_while(move |order| *order < before && *order <= last)
+            });
+            queues.chain(
+                orders.filter_map(|order| self.sets.waiters.get(&order)).map(|set| Demand::of_set(set)),
+            )
         })
     }
 

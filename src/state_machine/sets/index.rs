@@ -5,6 +5,7 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
+    mem::take,
     ops::Bound,
 };
 
@@ -20,11 +21,77 @@ pub(crate) struct SetIndex {
     subtrees: BTreeMap<Name, Keys>,
 }
 
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct Keys {
+/// Most lanes have one set, so only those with both modes get a second list.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Keys {
+    Shared(VecDeque<u64>),
+    Exclusive(VecDeque<u64>),
+    Mixed(Box<MixedKeys>),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct MixedKeys {
     all: VecDeque<u64>,
-    /// How many of the sets are shared.
-    shared: usize,
+    exclusive: VecDeque<u64>,
+}
+
+impl Keys {
+    fn all(&self) -> &VecDeque<u64> {
+        match self {
+            Self::Shared(all) | Self::Exclusive(all) => all,
+            Self::Mixed(mixed) => &mixed.all,
+        }
+    }
+
+    /// Those of the sets that are not shared.
+    fn exclusive(&self) -> &VecDeque<u64> {
+        const NONE: &VecDeque<u64> = &VecDeque::new();
+        match self {
+            Self::Shared(_) => NONE,
+            Self::Exclusive(all) => all,
+            Self::Mixed(mixed) => &mixed.exclusive,
+        }
+    }
+
+    fn push(&mut self, key: u64, is_shared: bool) {
+        match (&mut *self, is_shared) {
+            (Self::Shared(all), true) | (Self::Exclusive(all), false) => all.push_back(key),
+            (Self::Mixed(mixed), _) => {
+                mixed.all.push_back(key);
+                mixed.exclusive.extend((!is_shared).then_some(key));
+            }
+            _ => {
+                let (all, exclusive) = (self.all().clone(), self.exclusive().clone());
+                *self = Self::Mixed(Box::new(MixedKeys { all, exclusive }));
+                self.push(key, is_shared);
+            }
+        }
+    }
+
+    fn remove(&mut self, key: u64) {
+        match self {
+            Self::Shared(all) | Self::Exclusive(all) => remove_key(all, key),
+            Self::Mixed(mixed) => {
+                let MixedKeys { all, exclusive } = &mut **mixed;
+                remove_key(all, key);
+                remove_key(exclusive, key);
+                if exclusive.is_empty() {
+                    *self = Self::Shared(take(all));
+                } else if exclusive.len() == all.len() {
+                    *self = Self::Exclusive(take(all));
+                }
+            }
+        }
+    }
+}
+
+fn remove_key(keys: &mut VecDeque<u64>, key: u64) {
+    if let Ok(at) = keys.binary_search(&key) {
+        keys.remove(at);
+    }
+    if keys.capacity() > 4 * keys.len() {
+        keys.shrink_to(2 * keys.len());
+    }
 }
 
 /// The sets that contain one name, or one subtree.
@@ -37,21 +104,27 @@ pub(crate) struct Lane<'a> {
 
 impl<'a> Lane<'a> {
     pub(crate) fn len(self) -> usize {
-        self.keys.all.len()
+        self.keys.all().len()
     }
 
-    /// Whether one of the sets is not shared.
-    pub(super) fn has_exclusive(self) -> bool {
-        self.keys.shared < self.len()
+    /// The key of the first set that is not shared.
+    pub(super) fn first_exclusive(self) -> Option<u64> {
+        self.keys.exclusive().front().copied()
     }
 
     pub(crate) fn count_below(self, key: u64) -> usize {
-        self.keys.all.partition_point(|other| *other < key)
+        self.keys.all().partition_point(|other| *other < key)
     }
 
     /// The keys from this one on.
     pub(crate) fn keys_from(self, key: u64) -> impl Iterator<Item = u64> + 'a {
-        self.keys.all.range(self.count_below(key)..).copied()
+        self.conflicting_from(key, Mode::Exclusive)
+    }
+
+    /// The same, of the sets that conflict with this mode.
+    pub(super) fn conflicting_from(self, key: u64, mode: Mode) -> impl Iterator<Item = u64> + 'a {
+        let keys = if mode == Mode::Shared { self.keys.exclusive() } else { self.keys.all() };
+        keys.range(keys.partition_point(|other| *other < key)..).copied()
     }
 
     pub(crate) fn member(self) -> SetMember {
@@ -82,25 +155,21 @@ pub(super) fn below<'a, V>(
 impl SetIndex {
     /// Adds a set whose key is larger than all others.
     pub(super) fn insert(&mut self, set: &NameSet, mode: Mode, key: u64) {
+        let is_shared = mode == Mode::Shared;
+        let empty = if is_shared { Keys::Shared } else { Keys::Exclusive };
         for member in set.members() {
-            let keys = self.map_mut(member).entry(member.name.clone()).or_default();
-            keys.all.push_back(key);
-            keys.shared += usize::from(mode == Mode::Shared);
+            let keys = self.map_mut(member).entry(member.name.clone());
+            keys.or_insert_with(|| empty(VecDeque::new())).push(key, is_shared);
         }
     }
 
-    pub(super) fn remove(&mut self, set: &NameSet, mode: Mode, key: u64) {
+    pub(super) fn remove(&mut self, set: &NameSet, key: u64) {
         for member in set.members() {
             let map = self.map_mut(member);
-            let Some(Keys { all: keys, shared }) = map.get_mut(&member.name) else { continue };
-            if let Ok(at) = keys.binary_search(&key) {
-                keys.remove(at);
-                *shared -= usize::from(mode == Mode::Shared);
-            }
-            if keys.is_empty() {
+            let Some(keys) = map.get_mut(&member.name) else { continue };
+            keys.remove(key);
+            if keys.all().is_empty() {
                 map.remove(&member.name);
-            } else if keys.capacity() > 4 * keys.len() {
-                keys.shrink_to(2 * keys.len());
             }
         }
     }

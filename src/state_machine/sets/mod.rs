@@ -47,6 +47,11 @@ use crate::types::NameSet;
 /// The format version from which on a cluster has sets.
 pub(crate) const SETS_VERSION: u8 = 4;
 
+/// From this format version on, only a waiter that something was in the way of gets a turn at its end: a shared set gives none to
+/// shared sets, and a waiter for any one name gets one only if it can have the freed name. A set also takes shortcuts in its
+/// searches, so it passes some waiters at which it gave up before.
+const LESS_WORK_VERSION: u8 = 6;
+
 /// All leases and waiters with a [`NameSet`]. A [`TableSnapshot`](super::TableSnapshot) shares the values.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Sets {
@@ -62,6 +67,9 @@ pub(super) struct Sets {
     /// How often a waiting set has had a turn.
     #[cfg(test)]
     pub(super) turns: usize,
+    /// How many searches the turns have taken.
+    #[cfg(test)]
+    pub(super) searches: usize,
 }
 
 /// A lease on a set.

@@ -47,10 +47,7 @@ use std::{
     ops::ControlFlow::{self, Break, Continue},
 };
 
-use super::{
-    conflicts::{Blocker, Demand},
-    programs::Program,
-};
+use super::{LESS_WORK_VERSION, conflicts::Demand, programs::Program};
 use crate::{
     runtime::injected_bug::injected,
     state_machine::LeaseTable,
@@ -60,12 +57,20 @@ use crate::{
 /// A search for a set gives up after this many leases and waiters, and the set keeps its place. One for a plain request goes
 /// to the end, because a deadlock depends on it.
 const SET_SEARCH_STEPS_MAX: usize = 4_096;
+/// A short way leads through this many waiters at most, and looks at this many leases of each. Like the limit above, both decide
+/// which sets pass, so they are part of the format.
+const SHORT_WAY_WAITERS_MAX: usize = 6;
+const SHORT_WAY_LEASES_MAX: usize = 128;
+/// [`Findings`] keep this many failures at most.
+const FAILED_SEARCHES_MAX: usize = 256;
 
 /// The programs and waiters that a waiter waits for.
 #[derive(Debug, Default)]
 struct Awaited {
     programs: BTreeSet<Program>,
     waiters: BTreeSet<LeaseId>,
+    /// False if the search has given up.
+    is_complete: bool,
 }
 
 /// What a search looks for. A waiter that waits for a part of it waits for the request.
@@ -80,45 +85,63 @@ struct Goal<'a> {
 /// A search has reached its [`Goal`].
 struct Found;
 
-/// The last search that found nothing. Many requests behind one waiter then cost one search. It is valid until the table changes.
+/// What the searches of one round of turns have learnt. Many requests behind one waiter then cost one search.
 #[derive(Debug, Default)]
-pub(crate) struct LastSearch(Option<FailedSearch>);
-
-#[derive(Debug)]
-struct FailedSearch {
-    from: LeaseId,
-    is_for_set: bool,
-    seen: Awaited,
+pub(crate) struct Findings {
+    /// The searches that found nothing, by their first waiter, and by whether they were for a set.
+    failures: BTreeMap<(LeaseId, bool), Awaited>,
+    /// For a waiter: the program of the first set in its way that asked before it. Grants to later waiters don't change that.
+    /// It may take a look at every set, which pays only for many turns. So a new request has `None`, and goes without.
+    earlier_holders: Option<BTreeMap<LeaseId, Option<Program>>>,
+    #[cfg(test)]
+    pub(super) searches: usize,
 }
 
-impl LastSearch {
-    /// Whether this search would fail, too: it would take the same way, and no part of its goal lies on that way.
-    fn rules_out(&self, from: LeaseId, is_for_set: bool, goal: &Goal<'_>) -> bool {
-        let Some(last) = &self.0 else { return false };
-        let is_same_way = last.from == from && last.is_for_set == is_for_set;
-        is_same_way
-            && !last.seen.programs.contains(goal.program)
-            && last.seen.waiters.is_disjoint(&goal.waiters)
+impl Findings {
+    pub(super) fn for_turns() -> Self {
+        Self { earlier_holders: Some(BTreeMap::new()), ..Self::default() }
+    }
+
+    /// A grant may open a way.
+    pub(super) fn note_grant(&mut self) {
+        self.failures.clear();
+    }
+
+    /// What this search has seen before, if it would fail again: no part of its goal lies on its way.
+    fn ruling_out(&self, from: LeaseId, is_for_set: bool, goal: &Goal<'_>) -> Option<&Awaited> {
+        self.failures
+            .get(&(from, is_for_set))
+            .filter(|seen| !seen.programs.contains(goal.program) && seen.waiters.is_disjoint(&goal.waiters))
+    }
+
+    fn note_failure(&mut self, from: LeaseId, is_for_set: bool, seen: Awaited) {
+        if self.failures.len() >= FAILED_SEARCHES_MAX {
+            self.failures.clear();
+        }
+        self.failures.insert((from, is_for_set), seen);
     }
 }
 
 impl LeaseTable {
     /// The members that a request can be granted now: all, or one of them if it asks for any.
-    pub(super) fn grantable<'a>(&self, demand: &'a Demand, last: &mut LastSearch) -> Option<&'a [SetMember]> {
+    pub(super) fn grantable<'a>(
+        &self,
+        demand: &'a Demand,
+        findings: &mut Findings,
+    ) -> Option<&'a [SetMember]> {
         demand
             .choices()
-            .find(|members| !self.is_blocked(members, demand.mode) && self.passes(members, demand, last))
+            .find(|members| !self.is_blocked(members, demand.mode) && self.passes(members, demand, findings))
     }
 
     /// Whether the sets allow a plain request, which the holders and the queue of its name do.
     pub(crate) fn sets_allow(&self, demand: &Demand) -> bool {
-        self.grantable(demand, &mut LastSearch::default()).is_some()
+        self.grantable(demand, &mut Findings::default()).is_some()
     }
 
     /// Whether each earlier waiter in the way of these members waits for the request.
-    pub(super) fn passes(&self, members: &[SetMember], demand: &Demand, last: &mut LastSearch) -> bool {
-        let mut ahead = self.waiters_ahead(members, demand).map(|(_, waiter)| waiter).peekable();
-        if ahead.peek().is_none() {
+    pub(super) fn passes(&self, members: &[SetMember], demand: &Demand, findings: &mut Findings) -> bool {
+        if self.first_waiters_ahead(members, demand).next().is_none() {
             return true;
         }
         injected!(NoPassing => return false);
@@ -126,29 +149,98 @@ impl LeaseTable {
             return false;
         }
 
-        // A new request is no waiter yet. If it is the first of its program, barriers may wait for it.
+        // Replicas know different barriers and failures, so these count only where no search could succeed. A new request is no
+        // waiter yet. If it is the first of its program, barriers may wait for it.
         let respects_barriers = self.programs.has_waiters(&demand.program);
-
         let is_for_set = demand.plain_name().is_none();
         let mut goal = Goal { program: &demand.program, waiters: BTreeSet::from([demand.lease_id]) };
+        let is_hopeless = self.first_waiters_ahead(members, demand).find_map(|waiter| {
+            if respects_barriers && self.programs.is_barrier(waiter.lease_id) {
+                return Some(true);
+            }
+            findings.ruling_out(waiter.lease_id, is_for_set, &goal).map(|seen| seen.is_complete)
+        });
+        if is_hopeless == Some(true) {
+            return false;
+        }
+
+        // Shortcuts lead further than a search that gives up, so a set takes none in an older format.
+        let takes_shortcuts = !is_for_set || self.version() >= LESS_WORK_VERSION;
+        let ahead: Box<dyn Iterator<Item = Demand>> = if takes_shortcuts {
+            Box::new(self.first_waiters_ahead(members, demand))
+        } else {
+            Box::new(self.waiters_ahead(members, demand).map(|(_, waiter)| waiter))
+        };
         for waiter in ahead {
             let from = waiter.lease_id;
-            if goal.waiters.contains(&from) {
-                continue;
-            }
-            if (respects_barriers && self.programs.is_barrier(from))
-                || last.rules_out(from, is_for_set, &goal)
-            {
-                return false;
-            }
-
-            if let Continue(seen) = Search::new(self, is_for_set, Some(&goal)).run(waiter) {
-                *last = LastSearch(Some(FailedSearch { from, is_for_set, seen }));
+            let waits = goal.waiters.contains(&from)
+                || (takes_shortcuts && self.has_short_way(&waiter, is_for_set, goal.program, findings))
+                || self.search(waiter, is_for_set, &goal, findings);
+            if !waits {
                 return false;
             }
             goal.waiters.insert(from);
         }
         true
+    }
+
+    /// Whether a [`Search`] from this waiter finds the goal.
+    fn search(&self, waiter: Demand, is_for_set: bool, goal: &Goal<'_>, findings: &mut Findings) -> bool {
+        let from = waiter.lease_id;
+        if findings.ruling_out(from, is_for_set, goal).is_some() {
+            return false;
+        }
+        #[cfg(test)]
+        {
+            findings.searches += 1;
+        }
+        let Continue(seen) = Search::new(self, is_for_set, Some(goal)).run(waiter) else { return true };
+        findings.note_failure(from, is_for_set, seen);
+        false
+    }
+
+    /// Follows one way from a waiter, and returns whether that leads to a lease of this program. Where few programs have many
+    /// waiters, nearly every way does, and a [`Search`] would first collect them all.
+    fn has_short_way(
+        &self,
+        from: &Demand,
+        is_for_set: bool,
+        goal: &Program,
+        findings: &mut Findings,
+    ) -> bool {
+        // Thousands of sets may have passed this waiter, and hide the one that they have passed it for.
+        let find_earlier_holder = || {
+            let mut sets =
+                from.members().iter().flat_map(|member| self.blocking_sets(member, from.search_mode()));
+            sets.find_map(|(_, set)| set.program(from.order))
+        };
+        let known = findings.earlier_holders.as_mut().filter(|_| is_for_set);
+        let mut earlier_holder =
+            known.and_then(|known| known.entry(from.lease_id).or_insert_with(find_earlier_holder).clone());
+
+        let (mut waiter, mut asked_max) = (from.clone(), asked_max(from, is_for_set));
+        for step in 0..SHORT_WAY_WAITERS_MAX {
+            let holders = waiter.members().iter().flat_map(|member| {
+                self.blockers(member, waiter.search_mode())
+                    .map_while(|(_, blocker)| blocker.program(asked_max))
+            });
+
+            // The way goes on at a waiter of a holder, each time at another one. Without that, it goes back in the log.
+            let mut of_holder = None;
+            for program in earlier_holder.take().into_iter().chain(holders).take(SHORT_WAY_LEASES_MAX) {
+                if program == *goal {
+                    return true;
+                }
+                of_holder = of_holder.or_else(|| self.programs.waiters_of(&program).nth(step));
+            }
+            if of_holder.is_some() {
+                asked_max = u64::MAX;
+            }
+            let earlier = || self.waiters_ahead(waiter.members(), &waiter).next().map(|(_, ahead)| ahead);
+            let Some(next) = of_holder.and_then(|id| self.demand_of(&id)).or_else(earlier) else { break };
+            waiter = next;
+        }
+        false
     }
 
     /// Everything that a waiter waits for.
@@ -204,6 +296,11 @@ impl LeaseTable {
     }
 }
 
+/// A set doesn't pass a waiter for the sake of a set that asked later, or sets could starve that waiter.
+fn asked_max(passed: &Demand, is_for_set: bool) -> u64 {
+    if is_for_set { passed.order } else { u64::MAX }
+}
+
 /// Walks from a waiter to everything that it waits for, the nearest first. Each step breaks off if it has found the goal.
 struct Search<'a> {
     table: &'a LeaseTable,
@@ -237,8 +334,7 @@ impl<'a> Search<'a> {
 
     /// Everything that this waiter waits for. It breaks off if the goal is among it.
     fn run(mut self, from: Demand) -> ControlFlow<Found, Awaited> {
-        // A set doesn't pass this waiter for the sake of a set that asked later, or sets could starve it.
-        let asked_max = if self.is_for_set { from.order } else { u64::MAX };
+        let asked_max = asked_max(&from, self.is_for_set);
         self.reach_waiter(from, asked_max)?;
 
         while self.steps_left > 0 {
@@ -256,7 +352,7 @@ impl<'a> Search<'a> {
                 break;
             }
         }
-        Continue(self.seen)
+        Continue(Awaited { is_complete: self.steps_left > 0, ..self.seen })
     }
 
     /// Goes to what one member of a waiter waits for.
@@ -283,12 +379,8 @@ impl<'a> Search<'a> {
         if visited.is_none() {
             for (_, blocker) in table.blockers(member, mode).take(self.steps_left) {
                 self.steps_left = self.steps_left.saturating_sub(1);
-                match blocker {
-                    Blocker::Lease(lease) => self.reach_program(lease.program())?,
-                    Blocker::Set(held) if held.asked_at_index <= asked_max => {
-                        self.reach_program(held.lease.program())?;
-                    }
-                    Blocker::Set(_) | Blocker::LockDelay => {}
+                if let Some(program) = blocker.program(asked_max) {
+                    self.reach_program(program)?;
                 }
             }
         }
@@ -335,8 +427,10 @@ mod tests {
     fn failed_search_rules_out_only_the_same_way_to_a_goal_that_it_has_not_seen() {
         let id = LeaseId::from_bits;
         let program = |node| Program::Process(NodeId::from_bits(node));
-        let seen = Awaited { programs: [program(1)].into(), waiters: [id(1), id(2)].into() };
-        let last = LastSearch(Some(FailedSearch { from: id(1), is_for_set: false, seen }));
+        let seen =
+            Awaited { programs: [program(1)].into(), waiters: [id(1), id(2)].into(), is_complete: true };
+        let mut findings = Findings::default();
+        findings.note_failure(id(1), false, seen);
 
         for (from, is_for_set, node, request, expected) in [
             (1, false, 9, 9, true),
@@ -346,7 +440,11 @@ mod tests {
             (1, false, 9, 2, false),
         ] {
             let goal = Goal { program: &program(node), waiters: [id(request)].into() };
-            assert_eq!(last.rules_out(id(from), is_for_set, &goal), expected, "{from}, {goal:?}");
+            assert_eq!(
+                findings.ruling_out(id(from), is_for_set, &goal).is_some(),
+                expected,
+                "{from}, {goal:?}"
+            );
         }
     }
 }

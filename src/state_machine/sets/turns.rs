@@ -9,15 +9,11 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use super::{Demand, Lane, passing::LastSearch};
+use super::{Demand, LESS_WORK_VERSION, Lane, passing::Findings};
 use crate::{
     state_machine::{Command, FinalState, LeaseLocation, LeaseTable, apply::ApplyContext},
     types::{LeaseId, Mode, Name, SetMember},
 };
-
-/// From this format version on, only a waiter that something was in the way of gets a turn at its end: a shared set gives none to
-/// shared sets, and a waiter for any one name gets one only if it can have the freed name.
-const FEWER_TURNS_VERSION: u8 = 6;
 
 /// A name or subtree of a lease, a lock delay or a waiter that has ended.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -84,31 +80,35 @@ impl LeaseTable {
         self.take_turns(ctx, turns);
     }
 
-    /// How many sets a command may have to look at: all that wait, if it overlaps one of them.
-    pub(crate) fn sets_to_search(&self, command: &Command) -> usize {
-        if self.sets.waiters.is_empty() {
+    /// How many waiters a command may have to look at: all sets if it overlaps one, and all plain queues if it has a subtree.
+    pub(crate) fn waiters_to_search(&self, command: &Command) -> usize {
+        if self.sets.is_empty() {
             return 0;
         }
-        let is_wanted = |member: &SetMember| self.sets.wanted.overlapping(member).next().is_some();
-        let overlaps = match command {
-            Command::Acquire(acquire) => Demand::of_acquire(acquire, 0).members().iter().any(is_wanted),
+        let count = |members: &[SetMember]| {
+            let overlaps = members.iter().any(|member| self.sets.wanted.overlapping(member).next().is_some());
+            let has_queues = members.iter().any(|one| one.is_subtree && self.queues_in(one).next().is_some());
+            usize::from(overlaps) * self.sets.waiters.len()
+                + usize::from(has_queues) * self.queued_names.len()
+        };
+        match command {
+            Command::Acquire(acquire) => count(Demand::of_acquire(acquire, 0).members()),
             Command::Release { lease_id, .. } | Command::Cancel { lease_id } => {
                 match self.locations.get(lease_id) {
                     Some(LeaseLocation::Holder(name, _) | LeaseLocation::Waiter(name, _)) => {
-                        is_wanted(&SetMember::plain(name))
+                        count(&[SetMember::plain(name)])
                     }
-                    Some(LeaseLocation::SetHolder(token)) => self
-                        .sets
-                        .leases
-                        .get(&token.get())
-                        .is_some_and(|held| held.set.members().iter().any(is_wanted)),
-                    Some(LeaseLocation::SetWaiter(_)) => true,
-                    None => false,
+                    Some(LeaseLocation::SetHolder(token)) => {
+                        self.sets.leases.get(&token.get()).map_or(0, |held| count(held.set.members()))
+                    }
+                    Some(LeaseLocation::SetWaiter(order)) => {
+                        self.sets.waiters.get(order).map_or(0, |waiter| count(waiter.set.members()))
+                    }
+                    None => 0,
                 }
             }
-            _ => false,
-        };
-        if overlaps { self.sets.waiters.len() } else { 0 }
+            _ => 0,
+        }
     }
 
     /// Gives a turn to the waiters for which this new one may have closed a circle.
@@ -131,19 +131,23 @@ impl LeaseTable {
         let member = &freed.member;
         self.note_if_held_back(&member.name);
         self.remove_if_unused(&member.name);
-        for (name, queue) in self.queues_in(member) {
-            let first = queue.first().map(|first| first.queued_at_index).filter(|order| *order >= from);
-            turns.next.extend(first.map(|order| (order, Line::Queue(name.clone()))));
-        }
 
         // Under the older rule, a waiter for any one name can get another name from behind a barrier.
-        let has_fewer_turns = self.version() >= FEWER_TURNS_VERSION;
+        let has_fewer_turns = self.version() >= LESS_WORK_VERSION;
         let barrier = if has_fewer_turns { self.barrier_of(member) } else { None };
         let chosen = Chosen {
             last: barrier.unwrap_or(u64::MAX),
             only_exclusive: has_fewer_turns && freed.by_shared_set,
             only_held_back: !freed.was_held && barrier.is_none() && self.knows_held_back_sets(member),
         };
+
+        // If a lease has ended, the queues behind a barrier need their turn, which notes whether they are held back.
+        let orders = from..=if freed.was_held { u64::MAX } else { chosen.last };
+        for (name, queue) in self.queues_in(member) {
+            let first =
+                queue.first().map(|first| first.queued_at_index).filter(|order| orders.contains(order));
+            turns.next.extend(first.map(|order| (order, Line::Queue(name.clone()))));
+        }
         for lane in self.sets.wanted.overlapping(member) {
             let first = self.next_in_line(lane, chosen, from);
             turns.next.extend(first.map(|order| (order, Line::Sets(lane.member(), chosen))));
@@ -159,17 +163,13 @@ impl LeaseTable {
     }
 
     fn next_in_line(&self, lane: Lane<'_>, chosen: Chosen, from: u64) -> Option<u64> {
-        if chosen.only_exclusive && !lane.has_exclusive() {
-            return None;
-        }
-        lane.keys_from(from)
+        lane.conflicting_from(from, if chosen.only_exclusive { Mode::Shared } else { Mode::Exclusive })
             .take_while(|order| *order <= chosen.last)
-            .filter(|order| !chosen.only_held_back || self.sets.held_back.sets.contains(order))
-            .find(|order| !chosen.only_exclusive || !self.is_shared_waiter(*order))
+            .find(|order| !chosen.only_held_back || self.sets.held_back.sets.contains(order))
     }
 
     fn take_turns(&mut self, ctx: &mut ApplyContext<'_>, mut turns: Turns) {
-        let (mut last_search, mut last_set) = (LastSearch::default(), None);
+        let (mut findings, mut last_set) = (Findings::for_turns(), None);
         while let Some((order, line)) = turns.next.pop_first() {
             let next = order.saturating_add(1);
             let has_turn = match &line {
@@ -181,15 +181,15 @@ impl LeaseTable {
                     let behind = lane.and_then(|lane| self.next_in_line(lane, *chosen, next));
                     let behind = behind.filter(|behind| *behind > order);
                     turns.next.extend(behind.map(|behind| (behind, Line::Sets(member.clone(), *chosen))));
-                    self.has_turn_at(member, order, &mut last_search)
+                    self.has_turn_at(member, order, &mut findings)
                 }
             };
 
             let freed = match line {
-                Line::Queue(name) => self.turn_of_plain(ctx, &name, order, &mut last_search),
+                Line::Queue(name) => self.turn_of_plain(ctx, &name, order, &mut findings),
                 // A set may be in several lines.
                 _ if !has_turn || last_set.replace(order) == Some(order) => None,
-                _ => self.turn_of_set(ctx, order, &mut last_search),
+                _ => self.turn_of_set(ctx, order, &mut findings),
             };
             let Some(members) = freed else { continue };
 
@@ -198,10 +198,14 @@ impl LeaseTable {
             if self.programs.knows_no_barriers() {
                 freed.extend(std::mem::take(&mut turns.cut_short));
             }
-            last_search = LastSearch::default();
+            findings.note_grant();
             for freed in freed {
                 self.add_turns(&mut turns, freed, next);
             }
+        }
+        #[cfg(test)]
+        {
+            self.sets.searches += findings.searches;
         }
         if self.sets.waiters.is_empty() {
             self.sets.held_back = Default::default();
@@ -209,10 +213,9 @@ impl LeaseTable {
     }
 
     /// False for a waiter for any one name that can't have this one.
-    fn has_turn_at(&mut self, member: &SetMember, order: u64, last_search: &mut LastSearch) -> bool {
+    fn has_turn_at(&mut self, member: &SetMember, order: u64, findings: &mut Findings) -> bool {
         let any = self.sets.waiters.get(&order).filter(|waiter| waiter.set.is_any());
-        let Some(demand) =
-            any.filter(|_| self.version() >= FEWER_TURNS_VERSION).map(|any| Demand::of_set(any))
+        let Some(demand) = any.filter(|_| self.version() >= LESS_WORK_VERSION).map(|any| Demand::of_set(any))
         else {
             return true;
         };
@@ -221,10 +224,10 @@ impl LeaseTable {
             return false;
         }
         self.sets.held_back.sets.insert(order);
-        self.passes(member, &demand, last_search)
+        self.passes(member, &demand, findings)
     }
 
-    pub(super) fn is_shared_waiter(&self, order: u64) -> bool {
+    fn is_shared_waiter(&self, order: u64) -> bool {
         self.sets.waiters.get(&order).is_some_and(|set| set.waiter.mode == Mode::Shared)
     }
 
@@ -245,11 +248,11 @@ impl LeaseTable {
         ctx: &mut ApplyContext<'_>,
         name: &Name,
         order: u64,
-        last_search: &mut LastSearch,
+        findings: &mut Findings,
     ) -> Option<Vec<SetMember>> {
         let first = self.names.get(name)?.queue.first().filter(|first| first.queued_at_index == order)?;
         let demand = Demand::of_plain(name, first);
-        if !self.note_if_held_back(name) || !self.passes(demand.members(), &demand, last_search) {
+        if !self.note_if_held_back(name) || !self.passes(demand.members(), &demand, findings) {
             return None;
         }
         let waiter = self.names.get_mut(name).map(Arc::make_mut)?.queue.pop()?;
@@ -262,7 +265,7 @@ impl LeaseTable {
         &mut self,
         ctx: &mut ApplyContext<'_>,
         order: u64,
-        last_search: &mut LastSearch,
+        findings: &mut Findings,
     ) -> Option<Vec<SetMember>> {
         #[cfg(test)]
         {
@@ -272,7 +275,7 @@ impl LeaseTable {
         if !self.note_if_set_held_back(&demand) {
             return None;
         }
-        let name = self.grantable(&demand, last_search)?.first()?.name.clone();
+        let name = self.grantable(&demand, findings)?.first()?.name.clone();
         if !self.has_next_token() {
             self.remove_set_waiter(ctx, order, FinalState::OutOfTokens);
             return Some(demand.members().to_vec());

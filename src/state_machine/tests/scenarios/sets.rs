@@ -203,6 +203,38 @@ fn set_that_leaves_a_long_line_gives_few_turns() {
 }
 
 #[test]
+fn many_requests_of_few_programs_pass_a_long_line_with_few_searches() {
+    let pair = |n: u128| all(n, &[&format!("x/{n}"), &format!("x/{n}/2")]);
+    let plain = |n: u128| all(n, &[&format!("x/{n}")]);
+    for (below, programs) in [(&pair as &dyn Fn(_) -> _, 1), (&pair, 3), (&plain, 3)] {
+        let mut scenario = Scenario::with_sets([all(1, &["x/"])]);
+        scenario.table.raise_version(FORMAT_VERSION);
+        for n in 2..602 {
+            let request = if n % 2 == 0 { below(n) } else { all(n, &["x/"]) };
+            scenario.ask(Acquire { seen: scenario.index, ..of_program(n % programs, request) });
+        }
+
+        scenario.end(1);
+        assert_eq!(scenario.table.counts().waiters, 300);
+        assert!(scenario.table.sets.searches <= 3, "{}", scenario.table.sets.searches);
+    }
+}
+
+#[test]
+fn set_passes_a_waiter_behind_a_line_that_is_too_long_to_search_from_format_6_on() {
+    for (version, passes) in [(5, false), (6, true)] {
+        let mut scenario = Scenario::with_sets([all(1, &["a"]), all(2, &["own"])]);
+        scenario.table.raise_version(version);
+        let line = (10..4_200).map(|n| all(n, &["a", "b"]));
+        for acquire in line.chain([all(3, &["b", "c", "own"]), of_program(2, all(4, &["c", "d"]))]) {
+            let entry = Entry { wall_unix_ms: 0, command: Command::Acquire(acquire) };
+            scenario.table.apply(scenario.table.applied() + 1, 1, &entry, &mut Vec::new());
+        }
+        assert_eq!(scenario.holding().contains(&4), passes, "format {version}");
+    }
+}
+
+#[test]
 fn set_passes_a_former_barrier_once_that_waits_for_its_program() {
     let mut scenario = Scenario::with_sets([all(1, &["a"]), all(2, &["b"]), all(3, &["a", "b"])]);
     scenario.table.raise_version(FORMAT_VERSION);

@@ -56,6 +56,11 @@ impl<H> RecordQueue<H> {
         positions.filter_map(|position| self.get(position))
     }
 
+    /// The headers alone, the oldest first. That is much quicker than [`Self::range`].
+    pub(crate) fn headers(&self) -> impl DoubleEndedIterator<Item = &H> + ExactSizeIterator {
+        self.records.iter().map(|record| &record.header)
+    }
+
     /// The position of the first record that doesn't meet the condition. No later one may meet it.
     pub(crate) fn partition_point(&self, condition: impl Fn(&H) -> bool) -> usize {
         self.records.partition_point(|record| condition(&record.header))

@@ -113,8 +113,12 @@ impl EncodedEvents {
 
     /// The events, the oldest first.
     pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = EncodedEvent<'_>> {
-        let events = self.events.range(0..self.len());
-        events.map(|(summary, record)| EncodedEvent { summary, name: summary.name.of(record), record })
+        (0..self.len()).filter_map(|position| self.get(position))
+    }
+
+    fn get(&self, position: usize) -> Option<EncodedEvent<'_>> {
+        let (summary, record) = self.events.get(position)?;
+        Some(EncodedEvent { summary, name: summary.name.of(record), record })
     }
 
     /// If the events are too large, keeps the latest few of each name, up to half of the limit, and notes the others in
@@ -133,11 +137,12 @@ impl EncodedEvents {
             (Rank::LossAtEnd, HISTORY_BYTES_MAX / 4),
             (Rank::Routine, HISTORY_BYTES_MAX / 2),
         ] {
-            for (event, (is_kept, rank)) in self.iter().rev().zip(is_kept.iter_mut().zip(&ranks).rev()) {
+            for (summary, (is_kept, rank)) in self.events.headers().zip(is_kept.iter_mut().zip(&ranks)).rev()
+            {
                 if *is_kept || *rank > rank_max {
                     continue;
                 }
-                let larger = size + usize::from(event.summary.size);
+                let larger = size + usize::from(summary.size);
                 if larger > size_max {
                     break;
                 }
@@ -145,11 +150,13 @@ impl EncodedEvents {
             }
         }
 
-        for ((event, group), _) in self.iter().zip(groups).zip(&is_kept).filter(|(_, is_kept)| !**is_kept) {
-            if event.summary.is_subtree {
-                gaps.add_for_all(event.summary.unix_ms);
+        for ((summary, group), _) in
+            self.events.headers().zip(groups).zip(&is_kept).filter(|(_, is_kept)| !**is_kept)
+        {
+            if summary.is_subtree {
+                gaps.add_for_all(summary.unix_ms);
             } else {
-                gaps.add(group, event.summary.unix_ms);
+                gaps.add(group, summary.unix_ms);
             }
         }
         self.events.retain(|position| is_kept[position]);
@@ -163,15 +170,15 @@ impl EncodedEvents {
         // Names are counted one by one only in the groups with many events or a loss. A count for each would take much memory.
         let mut counts = vec![0_usize; NAME_GROUPS.into()];
         let mut is_counted = vec![false; NAME_GROUPS.into()];
-        for (event, group) in self.iter().zip(groups) {
+        for (summary, group) in self.events.headers().zip(groups) {
             let group = usize::from(*group);
             counts[group] += 1;
-            is_counted[group] |=
-                counts[group] > HISTORY_EVENTS_PER_NAME || event.summary.class == EventClass::Loss;
+            is_counted[group] |= counts[group] > HISTORY_EVENTS_PER_NAME || summary.class == EventClass::Loss;
         }
         let counted_events = || {
-            let positions = (0..self.len()).rev().zip(self.iter().rev());
-            positions.filter(|(position, _)| is_counted[usize::from(groups[*position])])
+            let positions =
+                (0..self.len()).rev().filter(|position| is_counted[usize::from(groups[*position])]);
+            positions.filter_map(|position| Some((position, self.get(position)?)))
         };
 
         // From the latest event back: the number of events of each name so far, and the rank that its losses give it.

@@ -9,7 +9,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::Class;
 use crate::{
-    rpc::{Request, RequestError},
+    rpc::{Cause, Request, RequestError},
     runtime::{self, Stopwatch},
     types::{limits::REQUESTS_IN_FLIGHT_MAX, round_to_ms},
 };
@@ -51,10 +51,10 @@ impl ReservedCapacity {
                 let began = Stopwatch::start();
                 // Boxed, because it is rare, and would make the futures of all requests larger.
                 let Ok(Ok(free)) = Box::pin(runtime::timeout(left, places.acquire())).await else {
-                    return Err(RequestError::Unavailable(format!(
+                    return Err(RequestError::Unavailable(Cause::TooManyCalls.with(format!(
                         "this process is overloaded: it had too many other requests in progress for {:?}; send fewer at a time",
                         round_to_ms(within)
-                    ).into()));
+                    ))));
                 };
                 (*permit, left) = (Some(free), left.saturating_sub(began.elapsed()));
             }

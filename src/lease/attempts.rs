@@ -195,10 +195,11 @@ impl<'a> Attempts<'a> {
         }
         let text = text.with_cause(&last_failure);
         let detail = match last_failure.cause {
-            // A failure that has a remedy is no sign of a missing majority.
-            Cause::Other | Cause::Starting | Cause::Rejected if text.remedy.is_none() => {
-                Cause::NoMajority.with(text.help(CHECK_THE_MAJORITY))
+            // An agent asks no address, only the leader. If that is starting, the cluster has none.
+            Cause::Starting if !addresses.is_empty() => {
+                Cause::Starting.with(text.or_help(CHECK_THE_MAJORITY))
             }
+            Cause::Other | Cause::Starting => Cause::NoMajority.with(text.or_help(CHECK_THE_MAJORITY)),
             // The leader has answered.
             Cause::OlderLeases => last_failure,
             cause => cause.with(text),
@@ -247,6 +248,21 @@ mod tests {
         assert!(
             text_after(NotSentReason::Unreachable { detail: String::new() }).contains(CHECK_THE_MAJORITY)
         );
+    }
+
+    #[test]
+    fn cause_of_a_timeout_does_not_depend_on_the_words_of_the_last_failure() {
+        for (last, expected) in [
+            (Cause::Other, Cause::NoMajority),
+            (Cause::Starting, Cause::NoMajority),
+            (Cause::TooManyCalls, Cause::TooManyCalls),
+            (Cause::Rejected, Cause::Rejected),
+        ] {
+            for text in ["it has failed", "it has failed; try something else"] {
+                let error = error_after(&[RequestError::Unavailable(last.with(text))]);
+                assert_eq!(error.cause(), expected, "{text}");
+            }
+        }
     }
 
     #[test]

@@ -40,8 +40,10 @@ pub enum Cause {
     OlderLeases = 6,
     /// The asked agent serves no requests: it is still starting, or is shutting down.
     Starting = 7,
-    /// An agent has rejected the connection, for example because of its cluster name.
+    /// An agent has rejected the other side, for example because of its cluster or its address.
     Rejected = 8,
+    /// This process, or the agent that forwards for it, has too many calls under way.
+    TooManyCalls = 9,
     /// The agent or client of this process had stopped before the call, so nothing was sent.
     AlreadyStopped = 254,
     /// The response belongs to another kind of request, so asking again won't help.
@@ -50,7 +52,7 @@ pub enum Cause {
 
 impl Cause {
     /// Their numbers never change. Whoever gets another cause over the wire reads `Other`.
-    const ON_THE_WIRE: [Self; 8] = [
+    const ON_THE_WIRE: [Self; 9] = [
         Self::LeasesReleased,
         Self::Overloaded,
         Self::TooManyConnections,
@@ -59,17 +61,19 @@ impl Cause {
         Self::OlderLeases,
         Self::Starting,
         Self::Rejected,
+        Self::TooManyCalls,
     ];
 
     pub(crate) fn of_call(error: &CallError) -> Self {
         match error {
             CallError::NotSent { reason, .. } => match reason {
                 NotSentReason::Busy => Self::Overloaded,
+                NotSentReason::TooManyInFlight { .. } => Self::TooManyCalls,
                 NotSentReason::Tls { .. } => Self::Certificate,
                 NotSentReason::Rejected { code: RejectionCode::TooManyConnections, .. } => {
                     Self::TooManyConnections
                 }
-                NotSentReason::Rejected { .. } => Self::Rejected,
+                NotSentReason::Rejected { .. } | NotSentReason::WrongCluster { .. } => Self::Rejected,
                 _ => Self::Other,
             },
             CallError::Refused { refusal, .. } if refusal.code == code::NOT_SERVING => Self::Starting,

@@ -148,7 +148,9 @@ mod tests {
             &[LeasesReleased, Overloaded, TooManyConnections, NoMajority, Certificate].map(failure),
         );
         golden::check("rpc/cause_older_leases", &failure(OlderLeases));
-        for (number, cause) in [(7, Starting), (8, Rejected), (200, Other), (AlreadyStopped as u8, Other)] {
+        for (number, cause) in
+            [(7, Starting), (8, Rejected), (9, TooManyCalls), (200, Other), (AlreadyStopped as u8, Other)]
+        {
             assert_eq!(codec::decode(&[5, 2, 1, b'x', number]), Ok(failure(cause)));
         }
     }

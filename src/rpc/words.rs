@@ -2,12 +2,12 @@
 //! The next release deletes this file.
 //!
 //! - 0.1.8 searches the answers of this release for the words below, and for those in `transport/error.rs`. So they must stay.
-//! - It sends every cause but [`Cause::Starting`] and [`Cause::Rejected`].
+//! - It sends every cause but [`Cause::Starting`], [`Cause::Rejected`] and [`Cause::TooManyCalls`].
 
 use super::Cause;
 use crate::{codec, types::find_words};
 
-/// The words of [`Cause::NoMajority`].
+/// The usual remedy of [`Cause::NoMajority`].
 pub(crate) const CHECK_THE_MAJORITY: &str = "check that a majority of the agents is running and connected";
 /// The words of [`Cause::LeasesReleased`].
 pub(crate) const LEASES_ARE_RELEASED: &str = "the agent has given up its leases, and goes on without them";

@@ -7,7 +7,7 @@ use crate::{
     },
     config::AddressKind,
     raft::{Consensus, Seat},
-    rpc::RequestError,
+    rpc::{Cause, RequestError},
     runtime::injected_bug::injected,
     transport::{CallError, NotSentReason, Transport},
     types::{AgentName, NodeId, user},
@@ -39,10 +39,10 @@ pub(crate) async fn check_new_address(
     let others = members.iter().filter(|(other, _)| **other != node).map(|(_, seat)| &seat.member.addr);
     let is_loopback = kind == AddressKind::HostAndPort && loopback::is_loopback(address);
     if let Some(remote) = is_loopback.then(|| loopback::find_remote(others)).flatten() {
-        return Err(RequestError::Unavailable(format!(
+        return Err(RequestError::Unavailable(Cause::Rejected.with(format!(
             "the member at {remote} is on another machine, and can't reach this agent at {}; advertise an address that it can use (AgentBuilder::advertise)",
             user(address)
-        ).into()));
+        ))));
     }
     let contact = |address, node| {
         let request = BootstrapRequest::Identify;
@@ -53,21 +53,18 @@ pub(crate) async fn check_new_address(
         Err(CallError::NotSent { reason: NotSentReason::WrongNode { found, .. }, .. }) => {
             let found = found.and_then(|found| members.get(&found));
             let found = found.map_or("another agent", |seat| seat.member.agent.as_str());
-            return Err(RequestError::Unavailable(
-                format!(
-                    "{} runs at the address {} of this agent; stop one of them, or advertise another address",
-                    user(found),
-                    user(address)
-                )
-                .into(),
-            ));
+            return Err(RequestError::Unavailable(Cause::Rejected.with(format!(
+                "{} runs at the address {} of this agent; stop one of them, or advertise another address",
+                user(found),
+                user(address)
+            ))));
         }
         Err(error) => {
-            return Err(RequestError::Unavailable(format!(
+            return Err(RequestError::Unavailable(Cause::Rejected.with(format!(
                 "no connection to this agent at its address {} ({}); advertise one that others can use (AgentBuilder::advertise); {BEHIND_NAT}",
                 user(address),
                 error.reason()
-            ).into()));
+            ))));
         }
     }
     injected!(DuplicateNameAccepted => return Ok(()));
@@ -76,14 +73,11 @@ pub(crate) async fn check_new_address(
         .filter(|(other, seat)| listed.is_none() && **other != node && seat.member.agent == agent.as_str());
     for (other, Seat { member, .. }) in namesakes {
         if contact(&member.addr, *other).await.is_ok() {
-            return Err(RequestError::Unavailable(
-                format!(
-                    "another agent with the name {} runs at {}; stop one of them, or give it another name",
-                    user(agent),
-                    member.addr
-                )
-                .into(),
-            ));
+            return Err(RequestError::Unavailable(Cause::Rejected.with(format!(
+                "another agent with the name {} runs at {}; stop one of them, or give it another name",
+                user(agent),
+                member.addr
+            ))));
         }
     }
     Ok(())

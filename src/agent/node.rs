@@ -253,8 +253,6 @@ impl Node {
             let start_number = self.registration.start_number();
             departure::give_up_vote(&self.context, &self.router, &self.manager, departure, start_number)
                 .await;
-            // A leader of release 0.1.1 has removed a member in memory.
-            let _ = runtime::timeout(within, self.registration.announce()).await;
         }
     }
 

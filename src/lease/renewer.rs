@@ -574,7 +574,7 @@ impl Renewer {
                 RenewResult::Rejected(RenewRejection::Revoked(revocation)) => {
                     state.end(id, (&revocation).into());
                 }
-                // At a leader of release 0.1.7 or earlier, a waiter that was being expired may have got a valid lease since.
+                // This response is late, and its leader may never have committed the expiry. A newer message decides.
                 RenewResult::Rejected(RenewRejection::Expiring | RenewRejection::Unknown)
                     if !is_in_message => {}
                 // The leader may lose its quorum before the expiry is committed. So the entry stays, for the program's release.

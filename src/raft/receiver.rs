@@ -1,6 +1,6 @@
 //! [`Receiver`]: passes the Raft messages of other members to openraft.
 
-use std::{sync::Mutex, time::Duration};
+use std::sync::Mutex;
 
 use bytes::{Bytes, BytesMut};
 use openraft::raft;
@@ -14,15 +14,7 @@ use super::{
     },
     types::{Snapshot, SnapshotMeta, Vote, read_state},
 };
-use crate::{
-    codec,
-    runtime::{self, lock},
-    transport::Method,
-    types::NodeId,
-};
-
-/// How often a heartbeat that waits for a hung disk looks at it.
-const DISK_LOOK_INTERVAL: Duration = Duration::from_millis(100);
+use crate::{codec, runtime::lock, transport::Method, types::NodeId};
 
 /// See the module's documentation.
 pub(crate) struct Receiver {
@@ -128,12 +120,6 @@ impl Consensus {
             self.elections.with(|elections, now| elections.contact.note_message(now, arrived));
             if !has_entries {
                 self.checks.note_heartbeat();
-            }
-
-            // A leader of release 0.1.2 takes any answer as proof of a working disk. It would send no probes, which alone tell this
-            // replica that it is behind.
-            while !has_entries && self.log.disk_delay().hangs() {
-                runtime::sleep(DISK_LOOK_INTERVAL).await;
             }
         }
         Some(response)

@@ -99,7 +99,7 @@ pub(super) fn decide(
         return send_again_if(command.time_before > request.timeout && has_time);
     }
 
-    // A refusal or an early failure may be the fault of the batch: an agent of an older release refuses a whole batch for one command.
+    // A refusal or an early failure may be the fault of the batch: an agent refuses a whole batch for one command that it doesn't know.
     if request.commands > 1 {
         return NextStep::SendAlone;
     }

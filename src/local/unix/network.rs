@@ -31,7 +31,7 @@ pub(super) fn is_elsewhere(endpoint: &Endpoint) -> bool {
     if let (Some(other), Some(own)) = (endpoint.network, own_network()) {
         return other != own;
     }
-    // A server of release 0.1.1 doesn't name its network.
+    // A process without `/proc` can't name its network.
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, endpoint.port));
     cfg!(target_os = "linux")
         && TcpStream::connect_timeout(&address, PROBE_TIMEOUT)

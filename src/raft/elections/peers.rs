@@ -4,7 +4,7 @@
 //! due, so a slow link with a steady stream of answers looks as alive as a fast one. It doesn't count from the arrival, because a
 //! leader that was stalled finds old answers in its sockets.
 //!
-//! A member answers heartbeats until its disk counts as hung. So a heartbeat shows a working disk only if the member has acknowledged
+//! A member answers heartbeats while its disk hangs. So a heartbeat shows a working disk only if the member has acknowledged
 //! all entries that were sent before.
 //!
 //! A leader without contact to a quorum is *silenced*: it sends no heartbeats, which would keep the others from electing another

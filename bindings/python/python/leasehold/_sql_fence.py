@@ -60,7 +60,7 @@ class SqlFence:
 
     def __init__(self, *, _name: str | tuple[str, ...], _token: int) -> None:
         """Use `open`."""
-        # Pickles have these attributes. Release 0.1.6 fails at the tuple of a set, and doesn't fence just a part.
+        # Pickles have these attributes.
         self._name = _name
         self._token = _token
 

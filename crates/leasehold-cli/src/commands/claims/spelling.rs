@@ -245,7 +245,7 @@ fn is_short_name(part: &str) -> bool {
     ) && !part.contains(char::is_lowercase)
 }
 
-/// Whether release 0.1.0 takes this text as the name of its lease. It refuses all others.
+/// Whether a claim also locks the name that is spelt exactly like this text, which `run` would lock.
 fn is_plain_name(text: &str) -> bool {
     text.trim() == text
         && !text.starts_with('~')

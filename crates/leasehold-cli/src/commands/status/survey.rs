@@ -123,7 +123,7 @@ pub(super) fn statuses(results: &[(String, StatusResult)]) -> impl Iterator<Item
     results.iter().filter_map(|(address, result)| Some((address, &result.as_ref().ok()?.status)))
 }
 
-/// Whether the agent belongs to a majority. One that hears a leader of release 0.1.1 may not know that this one has lost it.
+/// Whether the agent belongs to a majority. A follower learns up to an election timeout late that its leader has lost it.
 pub(super) fn has_quorum(status: &StatusReport, results: &[(String, StatusResult)]) -> bool {
     let mut leaders = statuses(results).filter(|(_, other)| Some(other.node) == status.leader);
     status.has_quorum && leaders.all(|(_, leader)| leader.has_quorum)

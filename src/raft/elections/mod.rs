@@ -336,8 +336,12 @@ impl Elections {
             return false;
         }
 
+        // The leader tells its round trip in probes, which a flapping link may have lost. The rival's was measured here.
+        let to_rival = rival.map(|rival| self.peers.round_trip(rival)).unwrap_or_default();
+        let round_trip = self.contact.round_trip().max(to_rival);
+
         // Two campaigns have crossed. Only the first one breaks the tie, because either candidate may not hear its answers.
-        if self.campaigns.is_first_open(now, &self.timing, self.contact.round_trip()) {
+        if self.campaigns.is_first_open(now, &self.timing, round_trip) {
             match rival {
                 // The lower id goes first, while it may get the rival's vote.
                 Some(rival) if self.node < rival => {

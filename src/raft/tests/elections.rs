@@ -252,6 +252,17 @@ fn lower_id_goes_first_until_the_rival_refuses_or_is_unreachable() {
 }
 
 #[test]
+fn lower_id_goes_first_over_a_slow_link_that_the_leader_has_not_told_of() {
+    let mut script = Script::follower(2);
+    let earlier = script.ask(3);
+    script.at(1_400).counts_answer(earlier, false);
+    script.hear_heartbeat();
+
+    let began = script.next_campaign().unwrap();
+    assert!(!script.at(began + 700).grants_rival(3));
+}
+
+#[test]
 fn answers_from_before_the_last_message_of_the_leader_count_for_nothing() {
     let mut script = Script::follower(2);
     script.next_campaign().unwrap();

@@ -23,6 +23,7 @@ mod replication;
 mod routine_checks;
 #[cfg(feature = "chaos")]
 mod runtime_adapter;
+mod waiting_proposals;
 #[cfg(not(feature = "chaos"))]
 mod runtime_adapter {
     pub(crate) use openraft_rt_tokio::TokioRuntime as Runtime;

@@ -27,7 +27,6 @@
 //! **Rejected:** two small batches at a time, which are slower; three large ones, which are no faster.
 
 use std::{
-    collections::BTreeMap,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -40,6 +39,7 @@ use super::{
     pending_acquires::PendingAcquires,
     proposal::Proposal,
     types::{self, Handle, Types},
+    waiting_proposals::{WaitingProposals, Weight},
 };
 use crate::{
     config::Quotas,
@@ -152,14 +152,6 @@ fn pack<T>(items: Vec<T>, item_size: impl Fn(&T) -> usize + Copy, size_max: usiz
         }
     }
     groups
-}
-
-/// How much of a batch some commands take.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct Weight {
-    commands: usize,
-    /// Their searches among waiting sets take as long as this many further commands.
-    searches: usize,
 }
 
 impl Weight {
@@ -325,7 +317,7 @@ impl ProposalQueue {
         let mut leadership = self.leadership.clone();
         loop {
             self.entry_queued.notified().await;
-            if lock(&self.queue).entries.is_empty() {
+            if lock(&self.queue).is_empty() {
                 continue;
             }
 
@@ -350,7 +342,7 @@ impl ProposalQueue {
 
         let mut queue = lock(&self.queue);
         let batch = queue.take(BATCH_MAX);
-        if !queue.entries.is_empty() {
+        if !queue.is_empty() {
             self.entry_queued.notify_one();
         }
         batch
@@ -359,7 +351,7 @@ impl ProposalQueue {
     /// Proposes a request without the queue, if nothing waits and nothing is being committed. That saves a switch of tasks.
     /// Otherwise returns the request.
     fn propose_if_idle(&self, request: Vec<Part>) -> Option<Vec<Part>> {
-        let is_idle = lock(&self.queue).entries.is_empty();
+        let is_idle = lock(&self.queue).is_empty();
         let slots = is_idle.then(|| self.slots.clone().try_acquire_many_owned(SLOTS as u32));
         let Some(Ok(slots)) = slots else { return Some(request) };
         let mut proposal = Box::pin(self.proposal_of(vec![request], Some(slots)));
@@ -466,69 +458,6 @@ fn stopped() -> ConsensusError {
     ConsensusError::Unknown("the node stopped before the entry was committed".to_owned())
 }
 
-/// Requests that wait for a slot, in the order of arrival, but those with acquires after all others. Its length needs no limit,
-/// because a pending future belongs to each request.
-struct WaitingProposals<T> {
-    /// Each request, and its weight. The key is whether it has acquires, and its number.
-    entries: BTreeMap<(bool, u64), (Weight, T)>,
-    last_number: u64,
-}
-
-/// Removes a request from the queue when it is dropped, unless it was proposed before.
-struct QueueGuard<'a, T> {
-    queue: &'a Mutex<WaitingProposals<T>>,
-    key: (bool, u64),
-}
-
-impl<T> Default for WaitingProposals<T> {
-    fn default() -> Self {
-        Self { entries: BTreeMap::new(), last_number: 0 }
-    }
-}
-
-impl<T> WaitingProposals<T> {
-    fn push(queue: &Mutex<Self>, has_acquire: bool, weight: Weight, request: T) -> QueueGuard<'_, T> {
-        let mut locked = lock(queue);
-        locked.last_number += 1;
-        let key = (has_acquire, locked.last_number);
-        locked.entries.insert(key, (weight, request));
-        QueueGuard { queue, key }
-    }
-
-    /// Removes the first requests, with up to `max` commands and as many searches. Also returns the sum of both.
-    fn take(&mut self, max: usize) -> (Vec<T>, usize) {
-        let (mut requests, mut taken) = (Vec::new(), Weight::default());
-        let (mut from, mut may_search) = ((false, 0), true);
-        while let Some((&key, &(weight, _))) =
-            self.entries.range(from..).find(|(_, (weight, _))| may_search || weight.searches == 0)
-        {
-            if taken.commands + weight.commands > max {
-                break;
-            }
-
-            // The requests that search keep their order, so that small ones can't starve a large one.
-            from = key;
-            if taken.searches + weight.searches > max {
-                may_search = false;
-                continue;
-            }
-
-            requests.extend(self.entries.remove(&key).map(|(_, request)| request));
-            taken.commands += weight.commands;
-            taken.searches += weight.searches;
-        }
-        (requests, taken.commands + taken.searches)
-    }
-}
-
-impl<T> Drop for QueueGuard<'_, T> {
-    fn drop(&mut self) {
-        let entry = lock(self.queue).entries.remove(&self.key);
-        // Drop the entry after the lock is released, because this may wake a task.
-        drop(entry);
-    }
-}
-
 /// Counts acquires as pending until it is dropped.
 struct PendingAcquireGuard<'a> {
     pending_acquires: &'a Mutex<PendingAcquires>,
@@ -550,44 +479,6 @@ mod tests {
         state_machine::Acquire,
         types::{LeaseId, NameSet, Token},
     };
-
-    fn plain(commands: usize) -> Weight {
-        Weight { commands, searches: 0 }
-    }
-
-    #[test]
-    fn queue_returns_acquires_last_and_keeps_the_order_of_arrival() {
-        let queue = Mutex::default();
-        let [c, a, d, b, e] = [(true, "c"), (false, "a"), (true, "d"), (false, "b"), (true, "e")]
-            .map(|(is_acquire, entry)| WaitingProposals::push(&queue, is_acquire, plain(1), entry));
-        // The client of this entry gives up.
-        drop(d);
-        assert_eq!(lock(&queue).take(3), (vec!["a", "b", "c"], 3));
-        assert_eq!(lock(&queue).take(3), (vec!["e"], 1));
-        drop((a, b, c, e));
-        assert!(lock(&queue).entries.is_empty());
-    }
-
-    #[test]
-    fn commands_of_one_request_stay_together_within_the_limit() {
-        let queue = Mutex::default();
-        let _queued = ["ab", "cd", "e"]
-            .map(|request| WaitingProposals::push(&queue, true, plain(request.len()), request));
-        assert_eq!(lock(&queue).take(3), (vec!["ab"], 2));
-        assert_eq!(lock(&queue).take(3), (vec!["cd", "e"], 3));
-    }
-
-    #[test]
-    fn acquire_of_another_name_passes_the_searches_that_wait_for_later_batches() {
-        let queue = Mutex::default();
-        let _queued = [(false, 6, "a"), (false, 6, "b"), (false, 1, "c"), (true, 0, "other")].map(
-            |(has_acquire, searches, request)| {
-                WaitingProposals::push(&queue, has_acquire, Weight { commands: 1, searches }, request)
-            },
-        );
-        assert_eq!(lock(&queue).take(10), (vec!["a", "other"], 8));
-        assert_eq!(lock(&queue).take(10), (vec!["b", "c"], 9));
-    }
 
     #[test]
     fn few_commands_share_a_batch_if_they_overlap_many_waiting_sets() {

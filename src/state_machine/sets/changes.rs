@@ -12,7 +12,7 @@
 
 use std::sync::Arc;
 
-use super::{Demand, Freed, SETS_VERSION, SetLease, SetWaiter, passing::Findings};
+use super::{Demand, Freed, SETS_VERSION, SetLease, SetWaiter, search::Findings};
 use crate::{
     state_machine::{
         Acquire, CommandError, EndReason, FinalState, LeaseLocation, LeaseTable, Outcome, Revocation,

@@ -8,6 +8,7 @@
 //! | Which sets overlap a name or a subtree? | `index.rs` |
 //! | Which leases and waiters are in the way of a request? | `conflicts.rs` |
 //! | When does a request pass a waiter, and why is there no deadlock? | `passing.rs` |
+//! | Does a waiter wait for a request? | `search.rs` |
 //! | Who is granted after something has ended? | `turns.rs` |
 //! | Which waiters need no turn? | `barriers.rs`, `held_back.rs` |
 //! | How does a set enter and leave the table? | `changes.rs` |
@@ -29,6 +30,7 @@ mod index;
 mod invariants;
 mod passing;
 mod programs;
+mod search;
 mod turns;
 
 use std::{collections::BTreeMap, sync::Arc};

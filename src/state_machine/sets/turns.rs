@@ -9,7 +9,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use super::{Demand, LESS_WORK_VERSION, Lane, passing::Findings};
+use super::{Demand, LESS_WORK_VERSION, Lane, search::Findings};
 use crate::{
     state_machine::{Command, FinalState, LeaseLocation, LeaseTable, apply::ApplyContext},
     types::{LeaseId, Mode, Name, SetMember},

@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Demand, Lane};
+use super::{Demand, Lane, conflicts::Reach};
 use crate::{
     state_machine::LeaseTable,
     types::{LeaseId, Mode, SetMember},
@@ -51,7 +51,8 @@ impl LeaseTable {
                 }
                 visited.insert(member.clone(), waiter.order);
 
-                let sets = self.sets_ahead(member, waiter.mode, from.unwrap_or(0)..waiter.order);
+                let sets =
+                    self.sets_ahead(member, waiter.mode, from.unwrap_or(0)..waiter.order, Reach::WholeLine);
                 let sets = sets.map(|(_, set)| Demand::of_set(set));
                 let plain =
                     self.queues_ahead(member, &waiter).map(|(name, first)| Demand::of_plain(name, first));

@@ -110,6 +110,14 @@ impl Blocker<'_> {
     }
 }
 
+/// How far to go in each line of waiting sets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reach {
+    WholeLine,
+    /// The rest of the line waits for that one.
+    FirstExclusive,
+}
+
 fn conflicts(mode: Mode, other: Mode) -> bool {
     mode != Mode::Shared || other != Mode::Shared
 }
@@ -206,11 +214,14 @@ impl LeaseTable {
         member: &'a SetMember,
         mode: Mode,
         orders: std::ops::Range<u64>,
+        reach: Reach,
     ) -> impl Iterator<Item = (&'a Name, &'a SetWaiter)> {
         let (from, before) = (orders.start, orders.end);
         injected!(SetOvertaken => let before = 0);
         self.sets.wanted.overlapping(member).flat_map(move |lane| {
-            let earlier = lane.conflicting_from(from, mode).take_while(move |order| *order < before);
+            let last = lane.first_exclusive().filter(|_| reach == Reach::FirstExclusive).unwrap_or(u64::MAX);
+            let earlier =
+                lane.conflicting_from(from, mode).take_while(move |order| *order < before && *order <= last);
             let name = lane.name.max(&member.name);
             earlier.filter_map(move |order| Some((name, &**self.sets.waiters.get(&order)?)))
         })
@@ -222,34 +233,22 @@ impl LeaseTable {
         &'a self,
         members: &'a [SetMember],
         demand: &'a Demand,
+        reach: Reach,
     ) -> impl Iterator<Item = (&'a Name, Demand)> {
         members.iter().flat_map(move |member| {
             let queues = self.queues_ahead(member, demand);
-            let sets = self.sets_ahead(member, demand.mode, 0..demand.order);
+            let sets = self.sets_ahead(member, demand.mode, 0..demand.order, reach);
             let queues = queues.map(|(name, first)| (name, Demand::of_plain(name, first)));
             queues.chain(sets.map(|(name, other)| (name, Demand::of_set(other))))
         })
     }
 
-    /// The same, but each line of sets ends with its first exclusive one. The rest of the line waits for that one.
-    pub(super) fn first_waiters_ahead<'a>(
+    pub(super) fn first_waiter_ahead<'a>(
         &'a self,
         members: &'a [SetMember],
         demand: &'a Demand,
-    ) -> impl Iterator<Item = Demand> {
-        let before = demand.order;
-        injected!(SetOvertaken => let before = 0);
-        members.iter().flat_map(move |member| {
-            let queues = self.queues_ahead(member, demand).map(|(name, first)| Demand::of_plain(name, first));
-            let orders = self.sets.wanted.overlapping(member).flat_map(move |lane| {
-                let last = lane.first_exclusive().unwrap_or(u64::MAX);
-                lane.conflicting_from(0, demand.mode)
-                    .take_while(move |order| *order < before && *order <= last)
-            });
-            queues.chain(
-                orders.filter_map(|order| self.sets.waiters.get(&order)).map(|set| Demand::of_set(set)),
-            )
-        })
+    ) -> Option<(&'a Name, Demand)> {
+        self.waiters_ahead(members, demand, Reach::WholeLine).next()
     }
 
     /// The answer to a request that doesn't wait: what is in its way. `None` if nothing is.
@@ -281,7 +280,7 @@ impl LeaseTable {
 
     /// Follows the earlier waiters to a lease or a lock delay. Each step goes back in the log, so there is an end.
     fn blocker_of_waiter_ahead(&self, demand: &Demand) -> Option<(Name, Obstacle)> {
-        let (name, mut ahead) = self.waiters_ahead(demand.members(), demand).next()?;
+        let (name, mut ahead) = self.first_waiter_ahead(demand.members(), demand)?;
         let agent = self.waiter(&ahead.lease_id)?.owner.agent.clone();
         loop {
             if let Some((_, mut obstacle)) = self.first_blocker(&ahead, ahead.mode) {
@@ -292,7 +291,7 @@ impl LeaseTable {
                 }
                 return Some((name.clone(), obstacle));
             }
-            let (_, next) = self.waiters_ahead(ahead.members(), &ahead).next()?;
+            let (_, next) = self.first_waiter_ahead(ahead.members(), &ahead)?;
             ahead = next;
         }
     }

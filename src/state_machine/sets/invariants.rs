@@ -77,7 +77,7 @@ impl LeaseTable {
         for demand in plain.chain(self.sets.waiters.values().map(|waiter| Demand::of_set(waiter))) {
             let is_blocked = |members: &[SetMember]| self.is_blocked(members, demand.mode);
             let has_obstacle =
-                |members| is_blocked(members) || self.waiters_ahead(members, &demand).next().is_some();
+                |members| is_blocked(members) || self.first_waiter_ahead(members, &demand).is_some();
             require(demand.choices().all(has_obstacle), 2, || format!("{demand:?} could be granted"))?;
             let is_listed = match demand.plain_name() {
                 Some(name) => self.sets.held_back.names.contains(name),

@@ -46,7 +46,7 @@ use std::collections::BTreeSet;
 
 use super::{
     LESS_WORK_VERSION,
-    conflicts::Demand,
+    conflicts::{Demand, Reach},
     search::{Findings, Goal},
 };
 use crate::{
@@ -74,7 +74,7 @@ impl LeaseTable {
 
     /// Whether each earlier waiter in the way of these members waits for the request.
     pub(super) fn passes(&self, members: &[SetMember], demand: &Demand, findings: &mut Findings) -> bool {
-        if self.first_waiters_ahead(members, demand).next().is_none() {
+        if self.first_waiter_ahead(members, demand).is_none() {
             return true;
         }
         injected!(NoPassing => return false);
@@ -87,24 +87,21 @@ impl LeaseTable {
         let respects_barriers = self.programs.has_waiters(&demand.program);
         let is_for_set = demand.plain_name().is_none();
         let mut goal = Goal { program: &demand.program, waiters: BTreeSet::from([demand.lease_id]) };
-        let is_hopeless = self.first_waiters_ahead(members, demand).find_map(|waiter| {
-            if respects_barriers && self.programs.is_barrier(waiter.lease_id) {
-                return Some(true);
-            }
-            findings.ruling_out(waiter.lease_id, is_for_set, &goal).map(|seen| seen.is_complete)
-        });
+        let is_hopeless =
+            self.waiters_ahead(members, demand, Reach::FirstExclusive).find_map(|(_, waiter)| {
+                if respects_barriers && self.programs.is_barrier(waiter.lease_id) {
+                    return Some(true);
+                }
+                findings.ruling_out(waiter.lease_id, is_for_set, &goal).map(|seen| seen.is_complete)
+            });
         if is_hopeless == Some(true) {
             return false;
         }
 
         // Shortcuts lead further than a search that gives up, so a set takes none in an older format.
         let takes_shortcuts = !is_for_set || self.version() >= LESS_WORK_VERSION;
-        let ahead: Box<dyn Iterator<Item = Demand>> = if takes_shortcuts {
-            Box::new(self.first_waiters_ahead(members, demand))
-        } else {
-            Box::new(self.waiters_ahead(members, demand).map(|(_, waiter)| waiter))
-        };
-        for waiter in ahead {
+        let reach = if takes_shortcuts { Reach::FirstExclusive } else { Reach::WholeLine };
+        for (_, waiter) in self.waiters_ahead(members, demand, reach) {
             let from = waiter.lease_id;
             let waits = goal.waiters.contains(&from)
                 || (takes_shortcuts && self.has_short_way(&waiter, is_for_set, goal.program, findings))

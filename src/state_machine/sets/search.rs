@@ -5,7 +5,10 @@ use std::{
     ops::ControlFlow::{self, Break, Continue},
 };
 
-use super::{conflicts::Demand, programs::Program};
+use super::{
+    conflicts::{Demand, Reach},
+    programs::Program,
+};
 use crate::{
     state_machine::LeaseTable,
     types::{LeaseId, Mode, SetMember},
@@ -138,7 +141,7 @@ impl LeaseTable {
             if of_holder.is_some() {
                 asked_max = u64::MAX;
             }
-            let earlier = || self.waiters_ahead(waiter.members(), &waiter).next().map(|(_, ahead)| ahead);
+            let earlier = || self.first_waiter_ahead(waiter.members(), &waiter).map(|(_, ahead)| ahead);
             let Some(next) = of_holder.and_then(|id| self.demand_of(&id)).or_else(earlier) else { break };
             waiter = next;
         }
@@ -195,7 +198,7 @@ impl<'a> Search<'a> {
         while self.steps_left > 0 {
             if let Some((waiter, asked_max)) = self.waiters.pop_front() {
                 for member in waiter.members() {
-                    self.visit(&waiter, member, waiter.mode == Mode::Shared, asked_max)?;
+                    self.visit(&waiter, member, waiter.search_mode(), asked_max)?;
                 }
             } else if let Some(program) = self.programs.pop_front() {
                 let table = self.table;
@@ -215,18 +218,19 @@ impl<'a> Search<'a> {
         &mut self,
         waiter: &Demand,
         member: &SetMember,
-        is_shared: bool,
+        mode: Mode,
         asked_max: u64,
     ) -> ControlFlow<Found> {
         let table = self.table;
-        let mode = if is_shared { Mode::Shared } else { Mode::Exclusive };
+        let is_shared = mode == Mode::Shared;
         let key = (member.clone(), is_shared, asked_max);
         let visited = self.visited.get(&key).copied();
         self.visited.insert(key, visited.unwrap_or(0).max(waiter.order));
 
         // Before the leases, which can be many: an earlier waiter is often known to wait for the goal.
-        for (_, set) in
-            table.sets_ahead(member, mode, visited.unwrap_or(0)..waiter.order).take(self.steps_left)
+        for (_, set) in table
+            .sets_ahead(member, mode, visited.unwrap_or(0)..waiter.order, Reach::WholeLine)
+            .take(self.steps_left)
         {
             self.reach_waiter(Demand::of_set(set), asked_max)?;
         }
@@ -244,7 +248,7 @@ impl<'a> Search<'a> {
             self.reach_waiter(Demand::of_plain(name, first), asked_max)?;
             // The others in the queue are not visited. They wait for no more than an exclusive waiter in this place would.
             if is_shared {
-                self.visit(waiter, &SetMember::plain(name), false, asked_max)?;
+                self.visit(waiter, &SetMember::plain(name), Mode::Exclusive, asked_max)?;
             }
         }
         Continue(())

@@ -107,6 +107,10 @@ impl<'a> Lane<'a> {
         self.keys.all().len()
     }
 
+    pub(super) fn has_shared(self) -> bool {
+        self.keys.exclusive().len() < self.len()
+    }
+
     /// The key of the first set that is not shared.
     pub(super) fn first_exclusive(self) -> Option<u64> {
         self.keys.exclusive().front().copied()

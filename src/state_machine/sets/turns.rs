@@ -3,7 +3,7 @@
 //! Only the waiters that overlap what has ended get a turn, in the order of the log. So a release costs what its own conflicts
 //! cost, however large the table is. Long lines are cut short in three ways, none of which changes a result:
 //!
-//! - A line ends when a lease on its member excludes everybody.
+//! - A line ends when a lease on its member excludes everybody in it.
 //! - It ends at a waiter that nobody can pass (`barriers.rs`).
 //! - A waiter that leaves frees no name, so only the sets that no lease excludes get a turn (`held_back.rs`).
 
@@ -82,7 +82,7 @@ impl LeaseTable {
 
     /// How many waiters a command may have to look at: all sets if it overlaps one, and all plain queues if it has a subtree.
     pub(crate) fn waiters_to_search(&self, command: &Command) -> usize {
-        if self.sets.is_empty() {
+        if self.sets.is_empty() || self.waiter_count == 0 {
             return 0;
         }
         let count = |members: &[SetMember]| {
@@ -231,11 +231,18 @@ impl LeaseTable {
         self.sets.waiters.get(&order).is_some_and(|set| set.waiter.mode == Mode::Shared)
     }
 
-    /// Whether it is certain that no lease of any mode can be granted on this member. `order` is the set whose turn it is.
+    /// Whether it is certain that no set in the line of this member can be granted. `order` is the one whose turn it is.
     fn is_closed(&self, member: &SetMember, order: u64) -> bool {
-        // For an exclusive waiter, searching all shared leases below a subtree would cost more than its turn.
-        if member.is_subtree && self.is_shared_waiter(order) {
-            return self.is_blocked(std::slice::from_ref(member), Mode::Shared);
+        if member.is_subtree {
+            let lane = self.sets.wanted.lane(member.name.as_str(), true);
+            if !lane.is_some_and(Lane::has_shared) {
+                return self.is_blocked(std::slice::from_ref(member), Mode::Exclusive);
+            }
+
+            // For an exclusive waiter, searching all shared leases below a subtree would cost more than its turn.
+            if self.is_shared_waiter(order) {
+                return self.is_blocked(std::slice::from_ref(member), Mode::Shared);
+            }
         }
         let first = self.names.get(&member.name).and_then(|state| state.holders.first());
         self.is_blocked(&[SetMember::plain(&member.name)], first.map_or(Mode::Shared, |first| first.mode))

@@ -203,6 +203,23 @@ fn set_that_leaves_a_long_line_gives_few_turns() {
 }
 
 #[test]
+fn end_of_one_lease_below_a_subtree_gives_its_writers_no_turn_while_another_remains() {
+    for mode in [Mode::Exclusive, Mode::Shared] {
+        let below = |n| Acquire { mode, ..of_program(1, all(n, &[&format!("x/{n}"), &format!("y/{n}")])) };
+        let mut scenario = Scenario::with_sets([below(1), below(2)]);
+        scenario.table.raise_version(FORMAT_VERSION);
+        for n in 10..110 {
+            scenario.ask(Acquire { seen: scenario.index, ..of_program(1, all(n, &["x/", "z"])) });
+        }
+
+        scenario.end(1);
+        assert_eq!((scenario.holding(), scenario.table.sets.turns), (vec![2], 0), "{mode:?}");
+        scenario.end(2);
+        assert_eq!(scenario.holding(), [10], "{mode:?}");
+    }
+}
+
+#[test]
 fn many_requests_of_few_programs_pass_a_long_line_with_few_searches() {
     let pair = |n: u128| all(n, &[&format!("x/{n}"), &format!("x/{n}/2")]);
     let plain = |n: u128| all(n, &[&format!("x/{n}")]);

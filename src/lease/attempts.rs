@@ -266,6 +266,13 @@ mod tests {
     }
 
     #[test]
+    fn timeout_of_a_client_says_that_its_agent_is_starting() {
+        let mut attempts = Attempts::new(Moment::ZERO, Duration::from_secs(1));
+        attempts.note_failure(&RequestError::Unavailable(Cause::Starting.with("not yet")));
+        assert_eq!(attempts.timeout_error("no agent", &["a:1".to_owned()]).cause(), Cause::Starting);
+    }
+
+    #[test]
     fn error_names_the_last_attempt_that_had_enough_time() {
         let mut attempts = Attempts::new(Moment::ZERO, Duration::from_secs(1));
         attempts.note_failure(&RequestError::Unavailable("not permitted".into()));

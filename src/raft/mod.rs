@@ -23,7 +23,6 @@ mod replication;
 mod routine_checks;
 #[cfg(feature = "chaos")]
 mod runtime_adapter;
-mod waiting_proposals;
 #[cfg(not(feature = "chaos"))]
 mod runtime_adapter {
     pub(crate) use openraft_rt_tokio::TokioRuntime as Runtime;
@@ -37,6 +36,7 @@ pub(crate) mod state_machine_adapter;
 mod tests;
 mod timer;
 mod types;
+mod waiting_proposals;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -39,10 +39,10 @@ pub(crate) async fn check_new_address(
     let others = members.iter().filter(|(other, _)| **other != node).map(|(_, seat)| &seat.member.addr);
     let is_loopback = kind == AddressKind::HostAndPort && loopback::is_loopback(address);
     if let Some(remote) = is_loopback.then(|| loopback::find_remote(others)).flatten() {
-        return Err(RequestError::Unavailable(Cause::Rejected.with(format!(
+        return Err(rejected(format!(
             "the member at {remote} is on another machine, and can't reach this agent at {}; advertise an address that it can use (AgentBuilder::advertise)",
             user(address)
-        ))));
+        )));
     }
     let contact = |address, node| {
         let request = BootstrapRequest::Identify;
@@ -53,18 +53,18 @@ pub(crate) async fn check_new_address(
         Err(CallError::NotSent { reason: NotSentReason::WrongNode { found, .. }, .. }) => {
             let found = found.and_then(|found| members.get(&found));
             let found = found.map_or("another agent", |seat| seat.member.agent.as_str());
-            return Err(RequestError::Unavailable(Cause::Rejected.with(format!(
+            return Err(rejected(format!(
                 "{} runs at the address {} of this agent; stop one of them, or advertise another address",
                 user(found),
                 user(address)
-            ))));
+            )));
         }
         Err(error) => {
-            return Err(RequestError::Unavailable(Cause::Rejected.with(format!(
+            return Err(rejected(format!(
                 "no connection to this agent at its address {} ({}); advertise one that others can use (AgentBuilder::advertise); {BEHIND_NAT}",
                 user(address),
                 error.reason()
-            ))));
+            )));
         }
     }
     injected!(DuplicateNameAccepted => return Ok(()));
@@ -73,12 +73,16 @@ pub(crate) async fn check_new_address(
         .filter(|(other, seat)| listed.is_none() && **other != node && seat.member.agent == agent.as_str());
     for (other, Seat { member, .. }) in namesakes {
         if contact(&member.addr, *other).await.is_ok() {
-            return Err(RequestError::Unavailable(Cause::Rejected.with(format!(
+            return Err(rejected(format!(
                 "another agent with the name {} runs at {}; stop one of them, or give it another name",
                 user(agent),
                 member.addr
-            ))));
+            )));
         }
     }
     Ok(())
+}
+
+fn rejected(reason: String) -> RequestError {
+    RequestError::Unavailable(Cause::Rejected.with(reason))
 }

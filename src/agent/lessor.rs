@@ -118,7 +118,7 @@ impl Lessor {
 
     /// The format version that the cluster uses.
     pub(crate) fn cluster_version(&self) -> u8 {
-        self.replica.read().table().version()
+        self.replica.version()
     }
 
     /// Starts or removes the deadlines. Call this when the leader changes: with the term if this node leads, otherwise

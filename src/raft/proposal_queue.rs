@@ -22,7 +22,9 @@
 //! takes one commit instead of two. If its future is not polled, it is in the next batch, before all later acquires.
 //!
 //! **A command among many waiting sets** may search them. Renewals wait until the committed entries are applied, so a batch has only
-//! a few such commands. A request without one is the exception to the order of the queue: it passes those that don't fit.
+//! a few such commands. A request without one is the exception to the order of the queue: it passes those that don't fit. No other
+//! batch starts beside it, and a lone command is weighed only in the queue. Thousands of them can come at once, and the tasks of their
+//! callers would block the threads at the table's lock, with every renewal behind them.
 //!
 //! **Rejected:** two small batches at a time, which are slower; three large ones, which are no faster.
 
@@ -154,19 +156,21 @@ fn pack<T>(items: Vec<T>, item_size: impl Fn(&T) -> usize + Copy, size_max: usiz
     groups
 }
 
-impl Weight {
-    /// The weight of as many of the first commands as fit into a batch, and of at least one.
-    fn of_first(table: &LeaseTable, commands: &[Entry]) -> Self {
-        let mut weight = Self::default();
-        for entry in commands {
-            let searches = BATCH_MAX.min(table.waiters_to_search(&entry.command) / WAITERS_PER_COMMAND);
-            if weight.searches + searches > BATCH_MAX {
-                break;
-            }
-            weight = Self { commands: weight.commands + 1, searches: weight.searches + searches };
-        }
-        weight
-    }
+/// The [`Weight::searches`] of a command.
+fn searches_of(table: &LeaseTable, entry: &Entry) -> usize {
+    table.waiters_to_search(&entry.command) / WAITERS_PER_COMMAND
+}
+
+/// The weight of a request. It fits into a batch, also if more sets have come since the request was made.
+fn weight_of(table: &LeaseTable, request: &[Part]) -> Weight {
+    let commands = request.iter().flat_map(|part| &part.commands);
+    let searches: usize = commands.clone().map(|entry| searches_of(table, entry)).sum();
+    Weight { commands: commands.count(), searches: searches.min(BATCH_MAX) }
+}
+
+/// Divides commands into groups that fit into a batch.
+fn groups_by_searches(table: &LeaseTable, commands: Vec<Entry>) -> Vec<Vec<Entry>> {
+    pack(commands, |entry| searches_of(table, entry), BATCH_MAX)
 }
 
 /// The log entry with these parts, of which there is at least one. It has the slot until it is applied or rejected.
@@ -256,7 +260,7 @@ impl ProposalQueue {
 
     /// Commands share an entry up to this size. While the cluster has a format before 5, they don't.
     fn entry_bytes_max(&self) -> usize {
-        if self.replica.read().table().version() >= BATCHES_VERSION { ENTRY_BYTES_MAX } else { 0 }
+        if self.replica.version() >= BATCHES_VERSION { ENTRY_BYTES_MAX } else { 0 }
     }
 
     /// Whether this is an acquire that will wait behind other waiters.
@@ -266,17 +270,20 @@ impl ProposalQueue {
     }
 
     /// Returns the results of the commands, in their order. The last ones are missing if the node stops.
-    async fn propose(&self, mut commands: Vec<Entry>) -> Vec<Result<Outcome, ConsensusError>> {
+    async fn propose(&self, commands: Vec<Entry>) -> Vec<Result<Outcome, ConsensusError>> {
         let mut results = Vec::with_capacity(commands.len());
-        while !commands.is_empty() {
-            let weight = Weight::of_first(self.replica.read().table(), &commands);
-            let rest = commands.split_off(weight.commands);
-            let expected = results.len() + weight.commands;
-            self.propose_in_one_batch(commands, weight, &mut results).await;
+        if commands.len() == 1 {
+            self.propose_in_one_batch(commands, &mut results).await;
+            return results;
+        }
+
+        let groups = groups_by_searches(self.replica.read().table(), commands);
+        for group in groups {
+            let expected = results.len() + group.len();
+            self.propose_in_one_batch(group, &mut results).await;
             if results.len() < expected {
                 break;
             }
-            commands = rest;
         }
         results
     }
@@ -284,7 +291,6 @@ impl ProposalQueue {
     async fn propose_in_one_batch(
         &self,
         commands: Vec<Entry>,
-        weight: Weight,
         results: &mut Vec<Result<Outcome, ConsensusError>>,
     ) {
         let has_acquire = commands.iter().any(is_acquire);
@@ -296,8 +302,7 @@ impl ProposalQueue {
             BatchStart::AtOnceIfIdle => self.propose_if_idle(request),
             BatchStart::Queued | BatchStart::Delayed => Some(request),
         };
-        let queued =
-            unproposed.map(|request| WaitingProposals::push(&self.queue, has_acquire, weight, request));
+        let queued = unproposed.map(|request| WaitingProposals::push(&self.queue, has_acquire, request));
 
         // The results may come during the delay. Only they or a stop end the wait.
         let start_batch_then_await_stop = async {
@@ -322,26 +327,32 @@ impl ProposalQueue {
             }
 
             let mut slot = self.next_slot(&mut leadership).await;
-            let (batch, count) = self.take_batch();
+            let (batch, weight) = self.take_batch();
 
-            // A small batch takes the other slot, too, so that no batch starts beside it.
-            if let Some(slot) = &mut slot
-                && count < LARGE_BATCH
-                && let Ok(other) = self.slots.clone().try_acquire_owned()
-            {
-                slot.merge(other);
+            // A small batch takes the other slot, too, so that no batch starts beside it. One with many searches waits for that slot.
+            if let Some(slot) = &mut slot {
+                let other = if weight.searches >= LARGE_BATCH {
+                    self.next_slot(&mut leadership).await
+                } else if weight.commands < LARGE_BATCH {
+                    self.slots.clone().try_acquire_owned().ok()
+                } else {
+                    None
+                };
+                other.into_iter().for_each(|other| slot.merge(other));
             }
             self.proposal_of(batch, slot).await;
         }
     }
 
-    /// Removes the requests of the next batch from the queue, and returns them with the sum of their commands and searches.
-    fn take_batch(&self) -> (Vec<Vec<Part>>, usize) {
+    /// Removes the requests of the next batch from the queue, and returns them with their weight.
+    fn take_batch(&self) -> (Vec<Vec<Part>>, Weight) {
         // The requests of this batch may have left a notification, which would start the next batch too early.
         let _ = runtime::is_ready(std::pin::pin!(self.entry_queued.notified()));
 
+        // The table first, so that no request waits for the queue while an entry is applied.
+        let reading = self.replica.read();
         let mut queue = lock(&self.queue);
-        let batch = queue.take(BATCH_MAX);
+        let batch = queue.take(BATCH_MAX, |request| weight_of(reading.table(), request));
         if !queue.is_empty() {
             self.entry_queued.notify_one();
         }
@@ -492,11 +503,17 @@ mod tests {
             table.apply(number, 1, &entry(Command::Acquire(acquire)), &mut Vec::new());
         }
 
-        let fitting = |command: Command| Weight::of_first(&table, &vec![entry(command); 40]).commands;
-        assert_eq!(fitting(Command::Cancel { lease_id: LeaseId::from_bits(9) }), 16);
-        assert_eq!(fitting(Command::Release { lease_id: LeaseId::from_bits(2), exit_code: None }), 16);
-        assert_eq!(fitting(Command::Acquire(Acquire::sample("b9", 0, "agent"))), 16);
-        assert_eq!(fitting(Command::Acquire(Acquire::sample("other", 0, "agent"))), 40);
+        let sizes = |command: Command| {
+            groups_by_searches(&table, vec![entry(command); 40]).iter().map(Vec::len).collect::<Vec<_>>()
+        };
+        assert_eq!(sizes(Command::Cancel { lease_id: LeaseId::from_bits(9) }), [16, 16, 8]);
+        assert_eq!(sizes(Command::Release { lease_id: LeaseId::from_bits(2), exit_code: None }), [16, 16, 8]);
+        assert_eq!(sizes(Command::Acquire(Acquire::sample("b9", 0, "agent"))), [16, 16, 8]);
+        assert_eq!(sizes(Command::Acquire(Acquire::sample("other", 0, "agent"))), [40]);
+
+        // A request that has become too heavy in the queue must still get a batch.
+        let (part, _) = Part::new(vec![entry(Command::Cancel { lease_id: LeaseId::from_bits(9) }); 40]);
+        assert_eq!(weight_of(&table, &[part]), Weight { commands: 40, searches: BATCH_MAX });
     }
 
     #[test]

@@ -17,7 +17,10 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
-    sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak},
+    sync::{
+        Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak,
+        atomic::{AtomicU8, Ordering},
+    },
 };
 
 use super::{proposal::Proposal, replication::UrgentCommits};
@@ -66,6 +69,8 @@ pub(crate) struct EventOrigin {
 /// The table and its position in the log.
 pub(crate) struct Replica {
     state: RwLock<ReplicaState>,
+    /// That of the table. It is written under the table's lock.
+    version: AtomicU8,
     /// The last applied index, for tasks that wait for one.
     index: watch::Sender<u64>,
     urgent: watch::Sender<UrgentCommits>,
@@ -117,9 +122,11 @@ impl TableReadGuard<'_> {
 impl Replica {
     /// Creates a replica with an empty table.
     pub(crate) fn new() -> Arc<Self> {
+        let table = LeaseTable::new();
         Arc::new(Self {
+            version: AtomicU8::new(table.version()),
             state: RwLock::new(ReplicaState {
-                table: LeaseTable::new(),
+                table,
                 entry: 0,
                 index: 0,
                 term: 0,
@@ -148,6 +155,11 @@ impl Replica {
     /// Locks the table for reading.
     pub(crate) fn read(&self) -> TableReadGuard<'_> {
         TableReadGuard(self.state.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// The format version that the cluster uses. Unlike a read, it blocks no thread while an entry is applied.
+    pub(crate) fn version(&self) -> u8 {
+        self.version.load(Ordering::Acquire)
     }
 
     /// Applies the commands of a committed entry, and returns their outcomes.
@@ -204,7 +216,9 @@ impl Replica {
 
     /// All members know this format version from the next entry on. [Check](check_version) it first.
     pub(crate) fn raise_version(&self, version: u8) {
-        self.write().table.raise_version(version);
+        let mut state = self.write();
+        state.table.raise_version(version);
+        self.version.store(state.table.version(), Ordering::Release);
     }
 
     /// The membership of the next entry has a member in memory that may vote.
@@ -252,6 +266,7 @@ impl Replica {
         let index = table.applied().max(entry);
         let mut state = self.write();
         let old = std::mem::replace(&mut state.table, table);
+        self.version.store(state.table.version(), Ordering::Release);
         (state.entry, state.index, state.term) = (entry, index, term);
         if let Some(listener) = self.listener() {
             listener.on_snapshot(index, &state.table);

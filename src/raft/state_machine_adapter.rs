@@ -159,7 +159,7 @@ impl StateMachineAdapter {
     /// to older programs.
     async fn use_version(&self, version: u8) -> io::Result<()> {
         check_version(version)?;
-        if version <= self.replica.read().table().version() {
+        if version <= self.replica.version() {
             return Ok(());
         }
         let is_saved = version > OLDEST_FORMAT_VERSION && self.journal.save_version(version).await?;

@@ -1,6 +1,6 @@
 //! [`WaitingProposals`]: the order in which requests get into batches.
 
-use std::{collections::BTreeMap, sync::Mutex};
+use std::{cell::OnceCell, collections::BTreeMap, sync::Mutex};
 
 use crate::runtime::lock;
 
@@ -15,8 +15,8 @@ pub(super) struct Weight {
 /// Requests that wait for a slot, in the order of arrival, but those with acquires after all others. Its length needs no limit,
 /// because a pending future belongs to each request.
 pub(super) struct WaitingProposals<T> {
-    /// Each request, and its weight. The key is whether it has acquires, and its number.
-    entries: BTreeMap<(bool, u64), (Weight, T)>,
+    /// Each request, and its weight once a batch has looked at it. The key is whether it has acquires, and its number.
+    entries: BTreeMap<(bool, u64), (OnceCell<Weight>, T)>,
     last_number: u64,
 }
 
@@ -33,16 +33,11 @@ impl<T> Default for WaitingProposals<T> {
 }
 
 impl<T> WaitingProposals<T> {
-    pub(super) fn push(
-        queue: &Mutex<Self>,
-        has_acquire: bool,
-        weight: Weight,
-        request: T,
-    ) -> QueueGuard<'_, T> {
+    pub(super) fn push(queue: &Mutex<Self>, has_acquire: bool, request: T) -> QueueGuard<'_, T> {
         let mut locked = lock(queue);
         locked.last_number += 1;
         let key = (has_acquire, locked.last_number);
-        locked.entries.insert(key, (weight, request));
+        locked.entries.insert(key, (OnceCell::new(), request));
         QueueGuard { queue, key }
     }
 
@@ -50,14 +45,18 @@ impl<T> WaitingProposals<T> {
         self.entries.is_empty()
     }
 
-    /// Removes the first requests, with up to `max` commands and as many searches. Also returns the sum of both. A request
-    /// without searches passes those whose searches don't fit.
-    pub(super) fn take(&mut self, max: usize) -> (Vec<T>, usize) {
+    /// Removes the first requests, with up to `max` commands and as many searches. Also returns their weight. A request without
+    /// searches passes those whose searches don't fit.
+    pub(super) fn take(&mut self, max: usize, weigh: impl Fn(&T) -> Weight) -> (Vec<T>, Weight) {
         let (mut requests, mut taken) = (Vec::new(), Weight::default());
         let (mut from, mut may_search) = ((false, 0), true);
-        while let Some((&key, &(weight, _))) =
-            self.entries.range(from..).find(|(_, (weight, _))| may_search || weight.searches == 0)
-        {
+        loop {
+            let rest = self.entries.range(from..);
+            let mut rest =
+                rest.map(|(key, (weight, request))| (*key, *weight.get_or_init(|| weigh(request))));
+            let Some((key, weight)) = rest.find(|(_, weight)| may_search || weight.searches == 0) else {
+                break;
+            };
             if taken.commands + weight.commands > max {
                 break;
             }
@@ -73,7 +72,7 @@ impl<T> WaitingProposals<T> {
             taken.commands += weight.commands;
             taken.searches += weight.searches;
         }
-        (requests, taken.commands + taken.searches)
+        (requests, taken)
     }
 }
 
@@ -89,19 +88,24 @@ impl<T> Drop for QueueGuard<'_, T> {
 mod tests {
     use super::*;
 
-    fn plain(commands: usize) -> Weight {
-        Weight { commands, searches: 0 }
+    /// A request has a command for each letter, and searches for each `?`.
+    fn take(queue: &Mutex<WaitingProposals<&'static str>>, max: usize) -> Vec<&'static str> {
+        let weigh = |request: &&str| {
+            let searches = request.matches('?').count();
+            Weight { commands: request.len() - searches, searches }
+        };
+        lock(queue).take(max, weigh).0
     }
 
     #[test]
     fn queue_returns_acquires_last_and_keeps_the_order_of_arrival() {
         let queue = Mutex::default();
         let [c, a, d, b, e] = [(true, "c"), (false, "a"), (true, "d"), (false, "b"), (true, "e")]
-            .map(|(is_acquire, entry)| WaitingProposals::push(&queue, is_acquire, plain(1), entry));
+            .map(|(is_acquire, entry)| WaitingProposals::push(&queue, is_acquire, entry));
         // The client of this entry gives up.
         drop(d);
-        assert_eq!(lock(&queue).take(3), (vec!["a", "b", "c"], 3));
-        assert_eq!(lock(&queue).take(3), (vec!["e"], 1));
+        assert_eq!(take(&queue, 3), ["a", "b", "c"]);
+        assert_eq!(take(&queue, 3), ["e"]);
         drop((a, b, c, e));
         assert!(lock(&queue).entries.is_empty());
     }
@@ -109,21 +113,17 @@ mod tests {
     #[test]
     fn commands_of_one_request_stay_together_within_the_limit() {
         let queue = Mutex::default();
-        let _queued = ["ab", "cd", "e"]
-            .map(|request| WaitingProposals::push(&queue, true, plain(request.len()), request));
-        assert_eq!(lock(&queue).take(3), (vec!["ab"], 2));
-        assert_eq!(lock(&queue).take(3), (vec!["cd", "e"], 3));
+        let _queued = ["ab", "cd", "e"].map(|request| WaitingProposals::push(&queue, true, request));
+        assert_eq!(take(&queue, 3), ["ab"]);
+        assert_eq!(take(&queue, 3), ["cd", "e"]);
     }
 
     #[test]
     fn acquire_of_another_name_passes_the_searches_that_wait_for_later_batches() {
         let queue = Mutex::default();
-        let _queued = [(false, 6, "a"), (false, 6, "b"), (false, 1, "c"), (true, 0, "other")].map(
-            |(has_acquire, searches, request)| {
-                WaitingProposals::push(&queue, has_acquire, Weight { commands: 1, searches }, request)
-            },
-        );
-        assert_eq!(lock(&queue).take(10), (vec!["a", "other"], 8));
-        assert_eq!(lock(&queue).take(10), (vec!["b", "c"], 9));
+        let _queued = [(false, "a???"), (false, "b???"), (false, "c?"), (true, "d")]
+            .map(|(has_acquire, request)| WaitingProposals::push(&queue, has_acquire, request));
+        assert_eq!(take(&queue, 5), ["a???", "d"]);
+        assert_eq!(take(&queue, 5), ["b???", "c?"]);
     }
 }

@@ -185,10 +185,7 @@ async fn say_goodbye(
     let is_needed = || {
         let members = consensus.membership().members;
         let votes = members.get(node_id).is_some_and(|seat| seat.is_voter && !seat.member.learner_only);
-        votes
-            && members.len() > 1
-            && consensus.has_quorum()
-            && replica.read().table().version() >= FLEET_VERSION
+        votes && members.len() > 1 && consensus.has_quorum() && replica.version() >= FLEET_VERSION
     };
     let call = Call::step_down(*node_id, departure.to_wire(), start_number);
     let attempts = async {
@@ -288,7 +285,7 @@ async fn step_down(
     let NodeContext { settings, node_id, consensus, replica, .. } = context;
     let members = consensus.membership().members;
     let votes = members.get(node_id).is_some_and(|seat| seat.is_voter);
-    let is_known = replica.read().table().version() >= FLEET_VERSION;
+    let is_known = replica.version() >= FLEET_VERSION;
 
     // Without a quorum, nobody can take the vote. But a node that has just handed over has never heard a leader, and one is being elected.
     let silence = consensus.replica_age().min(manager.time_since_leading());

@@ -123,7 +123,7 @@ impl Router {
     /// Refuses a request while the cluster has an older format version than it needs. Its leader might not understand it.
     async fn check_version(&self, request: &Request, timeout: Duration) -> Result<(), RequestError> {
         let needed = request.version_min();
-        let is_too_old = || self.replica.read().table().version() < needed;
+        let is_too_old = || self.replica.version() < needed;
         if needed == OLDEST_FORMAT_VERSION || !is_too_old() {
             return Ok(());
         }

@@ -9,13 +9,15 @@
 )]
 
 use std::{
-    env, io, process,
+    env, io,
+    net::TcpListener,
+    process,
     time::{Duration, Instant},
 };
 
 use futures_util::future::try_join_all;
 use leasehold::{
-    Client, Fence, Lease, Token,
+    Agent, Client, ClusterHandle, Fence, Lease, Token,
     events::ChangeKind,
     leases::{LeaseRequest, Mode, Waiters},
 };
@@ -44,7 +46,7 @@ struct Request {
 }
 
 impl Request {
-    fn at(&self, client: &Client) -> LeaseRequest {
+    fn at(&self, client: &ClusterHandle) -> LeaseRequest {
         let names = if self.is_any { client.lease_any(&self.names) } else { client.lease_all(&self.names) };
         let mut request = self.subtrees.iter().fold(names, |request, root| request.subtree(root)).ttl(TTL);
         if self.shared {
@@ -88,6 +90,8 @@ enum Operation {
     Close(),
     /// Renews a lease again and again, until the cluster has no waiter. Its time is that of the longest renewal.
     LongestRenewal(),
+    /// The same with an agent of its own, in memory. The other requests wait behind the first one, and are cancelled.
+    LongestRenewalEmbedded(Vec<Request>),
 }
 
 struct Caller {
@@ -158,6 +162,7 @@ impl Caller {
                 client.close().await;
             }
             Operation::LongestRenewal() => return longest_renewal(client).await,
+            Operation::LongestRenewalEmbedded(requests) => return longest_renewal_embedded(&requests).await,
         }
         Ok(began.elapsed())
     }
@@ -237,4 +242,35 @@ async fn longest_renewal(client: &Client) -> Result<Duration> {
             return Ok(longest);
         }
     }
+}
+
+async fn longest_renewal_embedded(requests: &[Request]) -> Result<Duration> {
+    // A new cluster grants nothing for this long.
+    let ttl = Duration::from_secs(3);
+    let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
+    let agent = Agent::builder("embedded")
+        .listen(&address)
+        .discover([address])
+        .expect(1)
+        .ttl_max(ttl)
+        .start()
+        .await?;
+    let renewed = agent.acquire("renewed").await?;
+
+    let (first, others) = requests.split_first().ok_or("no request")?;
+    let first = first.at(&agent).ttl(ttl).acquire().await?;
+    let mut queued: JoinSet<_> = others.iter().map(|request| request.at(&agent).ttl(ttl).acquire()).collect();
+    while agent.status().waiters < others.len() as u64 {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+
+    queued.shutdown().await;
+    drop(first);
+    let mut longest = Duration::ZERO;
+    while agent.status().waiters > 0 {
+        let began = Instant::now();
+        renewed.renew().await?;
+        longest = longest.max(began.elapsed());
+    }
+    Ok(longest)
 }

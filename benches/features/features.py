@@ -103,6 +103,13 @@ def cancelled_sets(caller: Caller, size: int) -> list[float]:
         return [queueing, time.perf_counter() - began, renewal.result()]
 
 
+def cancelled_subtrees(caller: Caller, size: int) -> list[float]:
+    """Every second task waits for a whole folder, and the others for one of seven below it."""
+    folders = ["folder" if task % 2 == 0 else f"folder/{task % 7}" for task in range(size)]
+    requests = [Request([name], subtrees=[folder]) for name, folder in zip(names("own", size), folders, strict=True)]
+    return [caller.time("longest_renewal_embedded", requests)]
+
+
 def limit_of_cancelled_sets(figures: list[float], figure: int) -> float | None:
     return [None, 10 * figures[0], PROMPT_SECONDS][figure]
 
@@ -216,6 +223,13 @@ FEATURES = [
         (*LIBRARIES, Http),
         grows=True,
         limit=limit_of_cancelled_sets,
+    ),
+    Feature(
+        ("the longest renewal at an embedded agent in memory, while N subtrees are cancelled",),
+        (600, 6000),
+        cancelled_subtrees,
+        (Rust,),
+        limit=prompt,
     ),
     Feature(("a recall of one of N yielding leases",), (100, 10_000), recall, LIBRARIES, limit=prompt),
     Feature(("a subtree recalls N yielding writers",), (2, 200), recall_subtree, LIBRARIES, grows=True),

@@ -1,16 +1,18 @@
 //! [`CancelOnDrop`]: an acquire that is given up at any await leaves no lease and no waiter behind.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    mem::take,
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
     time::Duration,
 };
 
 use super::{
-    acquisition::Acquisition, command_queue::BATCH_TIME_MAX, pending_releases::PendingRelease,
-    requester::Requester,
+    acquire::LeaseContext, acquisition::Acquisition, command_queue::BATCH_TIME_MAX,
+    pending_releases::PendingRelease, requester::Requester,
 };
 use crate::{
     rpc::{Call, RequestError},
+    runtime::{BoxFuture, lock},
     types::{LeaseId, NodeId},
 };
 
@@ -63,6 +65,31 @@ impl OpenCancels {
     }
 }
 
+/// The cancellations that one task will spawn, from the runtime's own thread. That task owns them, so they are dropped with it.
+///
+/// A program can drop thousands of acquires at once. tokio takes few tasks from other threads while it has its own. So a leader in
+/// memory would commit them one by one, and the program's next call would wait behind all of them.
+#[derive(Default)]
+pub(super) struct QueuedCancels(Mutex<Weak<Mutex<Vec<BoxFuture<'static, ()>>>>>);
+
+impl LeaseContext {
+    fn spawn_cancel(self: &Arc<Self>, cancel: BoxFuture<'static, ()>) {
+        let mut queued = lock(&self.queued_cancels.0);
+        if let Some(cancels) = queued.upgrade() {
+            return lock(&cancels).push(cancel);
+        }
+
+        // The task is spawned under the lock, so that a stop finds it for each of its cancellations.
+        let (context, cancels) = (self.clone(), Arc::new(Mutex::new(vec![cancel])));
+        *queued = Arc::downgrade(&cancels);
+        self.requester.spawn(Box::pin(async move {
+            *lock(&context.queued_cancels.0) = Weak::new();
+            let cancels = take(&mut *lock(&cancels));
+            cancels.into_iter().for_each(|cancel| context.requester.spawn(cancel));
+        }));
+    }
+}
+
 /// Cancels a lease id in the background when dropped, unless it was disarmed. Until then, a stop of the agent or client cancels it.
 pub(super) struct CancelOnDrop {
     /// `None` if there is nothing to cancel any more.
@@ -105,7 +132,7 @@ impl Drop for CancelOnDrop {
         let is_in_table = self.is_in_table;
         let release = PendingRelease::begin(&acquisition.context, acquisition.plain_name(), id);
         acquisition.open_cancels.ids().push(id);
-        context.requester.spawn(Box::pin(async move {
+        context.spawn_cancel(Box::pin(async move {
             let requester = &*acquisition.context.requester;
             // A batch with the acquire is still sent for the others in it.
             let timeout = acquisition.ttl + BATCH_TIME_MAX;

@@ -8,6 +8,7 @@ use std::{
 use crate::{
     expiry::holder::HolderExpiry,
     lease::{
+        cancel_on_drop::QueuedCancels,
         cluster::HeartbeatRecorder,
         command_queue::CommandQueue,
         grant_polls::GrantPolls,
@@ -24,6 +25,7 @@ pub(crate) struct LeaseContext {
     pub(crate) requester: Arc<dyn Requester>,
     pub(crate) renewer: Arc<Renewer>,
     pub(in crate::lease) queue: Arc<CommandQueue>,
+    pub(in crate::lease) queued_cancels: QueuedCancels,
     pub(in crate::lease) grant_polls: GrantPolls,
     pub(in crate::lease) heartbeat_recorder: OnceLock<HeartbeatRecorder>,
     /// Only for an agent or client of a test cluster.
@@ -37,6 +39,7 @@ impl LeaseContext {
             requester,
             renewer,
             queue,
+            queued_cancels: QueuedCancels::default(),
             grant_polls: GrantPolls::default(),
             heartbeat_recorder: OnceLock::new(),
             watchdogs: OnceLock::new(),

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, select, try_join_all};
 use leasehold::{
     AgentBuilder, Lease,
     errors::LossReason,
@@ -87,6 +87,25 @@ fn agents_and_clients_that_share_a_blocked_runtime_lose_their_leases() {
     for lease in &leases {
         assert_eq!(loss(lease), LossReason::RenewalTimeout { ttl: TTL });
     }
+}
+
+#[test]
+fn acquires_that_are_dropped_together_give_the_runtime_one_task() {
+    let host = runtime();
+    let cluster = start(&host, 1, |agent| agent.share_runtime(true));
+    let agent = &cluster.agents[0];
+    let _held = host.block_on(agent.acquire("a")).unwrap();
+    let mut waiters = Box::pin(join_all((0..100).map(|_| agent.acquire("a"))));
+    let all_wait = Box::pin(wait_until("all to wait", || agent.status().waiters == 100));
+    host.block_on(select(&mut waiters, all_wait));
+
+    let blocked = Blocked::new(&host);
+    let tasks = host.metrics().num_alive_tasks();
+    drop(waiters);
+    assert_eq!(host.metrics().num_alive_tasks(), tasks + 1);
+
+    drop(blocked);
+    host.block_on(wait_until("all to leave", || agent.status().waiters == 0));
 }
 
 #[test]

@@ -12,9 +12,12 @@ use super::{
 };
 use crate::{
     rpc::{Call, RequestError},
-    runtime::{BoxFuture, lock},
+    runtime::{self, BoxFuture, lock},
     types::{LeaseId, NodeId},
 };
+
+/// How many cancellations begin before other tasks get a turn.
+const CANCELS_AT_ONCE: usize = 64;
 
 /// How long a call that has failed waits until the cluster has removed it from the queue, unless its time limit decides.
 pub(super) fn cancel_timeout(requester: &dyn Requester) -> Duration {
@@ -85,7 +88,14 @@ impl LeaseContext {
         self.requester.spawn(Box::pin(async move {
             *lock(&context.queued_cancels.0) = Weak::new();
             let cancels = take(&mut *lock(&cancels));
-            cancels.into_iter().for_each(|cancel| context.requester.spawn(cancel));
+
+            // Each step of a renewal waits for all tasks that are ready.
+            for (number, cancel) in (1..).zip(cancels) {
+                context.requester.spawn(cancel);
+                if number % CANCELS_AT_ONCE == 0 {
+                    runtime::yield_now().await;
+                }
+            }
         }));
     }
 }

@@ -46,7 +46,7 @@ use super::{
 use crate::{
     config::Quotas,
     raft::Replica,
-    runtime::{self, Either, Tasks, injected_bug::injected, lock},
+    runtime::{self, Either, Stopwatch, Tasks, injected_bug::injected, lock},
     state_machine::{BATCHES_VERSION, Command, Entry, LeaseTable, Outcome},
     types::{
         AgentName,
@@ -64,6 +64,9 @@ const LARGE_BATCH: usize = 64;
 const BATCH_MAX: usize = PROPOSALS_IN_FLIGHT_MAX / SLOTS;
 /// Searching this many waiters takes about as long as applying a plain command.
 const WAITERS_PER_COMMAND: usize = 32;
+/// Batches with many searches follow each other for this long, and then pause.
+const SEARCH_TIME_MAX: Duration = Duration::from_millis(10);
+const SEARCH_PAUSE: Duration = Duration::from_millis(1);
 const _: () = assert!(BATCHED_REQUESTS_MAX <= BATCH_MAX);
 
 type WriteResult = ClientWriteResult<Types>;
@@ -320,6 +323,7 @@ impl ProposalQueue {
     /// The task that proposes the commands in the queue.
     async fn propose_queued(self: Arc<Self>) {
         let mut leadership = self.leadership.clone();
+        let mut since_pause = Stopwatch::start();
         loop {
             self.entry_queued.notified().await;
             if lock(&self.queue).is_empty() {
@@ -330,8 +334,9 @@ impl ProposalQueue {
             let (batch, weight) = self.take_batch();
 
             // A small batch takes the other slot, too, so that no batch starts beside it. One with many searches waits for that slot.
+            let has_many_searches = weight.searches >= LARGE_BATCH;
             if let Some(slot) = &mut slot {
-                let other = if weight.searches >= LARGE_BATCH {
+                let other = if has_many_searches {
                     self.next_slot(&mut leadership).await
                 } else if weight.commands < LARGE_BATCH {
                     self.slots.clone().try_acquire_owned().ok()
@@ -339,6 +344,12 @@ impl ProposalQueue {
                     None
                 };
                 other.into_iter().for_each(|other| slot.merge(other));
+            }
+
+            // Without a disk or a network to wait for, each step of a renewal would follow another such batch.
+            if has_many_searches && since_pause.elapsed() >= SEARCH_TIME_MAX {
+                runtime::sleep(SEARCH_PAUSE).await;
+                since_pause = Stopwatch::start();
             }
             self.proposal_of(batch, slot).await;
         }

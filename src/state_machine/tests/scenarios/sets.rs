@@ -208,14 +208,14 @@ fn end_of_one_lease_below_a_subtree_gives_its_writers_no_turn_while_another_rema
         let below = |n| Acquire { mode, ..of_program(1, all(n, &[&format!("x/{n}"), &format!("y/{n}")])) };
         let mut scenario = Scenario::with_sets([below(1), below(2)]);
         scenario.table.raise_version(FORMAT_VERSION);
-        for n in 10..110 {
+        for n in 3..103 {
             scenario.ask(Acquire { seen: scenario.index, ..of_program(1, all(n, &["x/", "z"])) });
         }
 
         scenario.end(1);
         assert_eq!((scenario.holding(), scenario.table.sets.turns), (vec![2], 0), "{mode:?}");
         scenario.end(2);
-        assert_eq!(scenario.holding(), [10], "{mode:?}");
+        assert_eq!(scenario.holding(), [3], "{mode:?}");
     }
 }
 

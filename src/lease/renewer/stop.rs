@@ -29,7 +29,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::{StreamExt as _, future::join, stream::FuturesUnordered};
+use futures_util::{FutureExt as _, StreamExt as _, future::join, stream::FuturesUnordered};
 
 use super::{RenewalEntry, Renewer, RenewerState, Subject};
 use crate::{
@@ -154,10 +154,17 @@ impl Renewer {
         let unconfirmed =
             Unconfirmed { cancels: AtomicUsize::new(requested.len()), releases: &self.pending_releases };
 
-        let mut cancels: FuturesUnordered<_> = requested.into_iter().map(Call::cancel).map(send).collect();
+        let cancel = |id: LeaseId| send(Call::cancel(id)).map(move |is_confirmed| (id, is_confirmed));
         let cancel_all = async {
-            while let Some(is_confirmed) = cancels.next().await {
-                unconfirmed.cancels.fetch_sub(is_confirmed.into(), Ordering::Relaxed);
+            // Many waiting sets take longer to leave than one request may. So the rest is sent again, as long as there is progress.
+            let (mut left, mut count_before) = (requested, usize::MAX);
+            while !left.is_empty() && unconfirmed.count() < count_before {
+                count_before = unconfirmed.count();
+                let mut cancels: FuturesUnordered<_> = left.drain(..).map(cancel).collect();
+                while let Some((id, is_confirmed)) = cancels.next().await {
+                    unconfirmed.cancels.fetch_sub(is_confirmed.into(), Ordering::Relaxed);
+                    left.extend((!is_confirmed).then_some(id));
+                }
             }
         };
         let release_all = async {

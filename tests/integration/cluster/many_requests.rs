@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use futures_util::{FutureExt as _, future::join_all};
+use futures_util::{
+    FutureExt as _,
+    future::{join_all, select},
+};
 use leasehold::{errors::AcquireError, limits::leases::ACQUIRES_IN_FLIGHT_MAX, settings::Timing};
 
 use super::fixture::{Cluster, simulate_time, wait_until, with_timeout};
@@ -48,6 +51,27 @@ async fn every_request_gets_its_response_beyond_the_limit_in_flight() {
         with_timeout("all releases", join_all(leases.into_iter().map(leasehold::Lease::release))).await;
     }
     wait_until("all leases to be released", || cluster.agents[leader].status().leases == 0).await;
+    cluster.stop_all().await;
+}
+
+/// Few of these cancellations share an entry, so together they take longer than the time limit of one request.
+#[tokio::test]
+async fn close_cancels_thousands_of_waiting_sets_over_slow_links() {
+    simulate_time();
+    let mut cluster = start_cluster().await;
+    let (leader, client) = (&cluster.agents[cluster.leader().await], cluster.connect("client").await);
+    const TTL: Duration = Duration::from_secs(60);
+    const SETS: u64 = 2_000;
+    let held = leader.lease("held").ttl(TTL).acquire().await.unwrap();
+    let acquire = |n| client.lease_all(["held".to_owned(), format!("own/{n}")]).ttl(TTL).acquire();
+    let mut acquires = Box::pin(join_all((0..SETS).map(acquire)));
+    select(&mut acquires, Box::pin(wait_until("all to wait", || leader.status().waiters == SETS))).await;
+
+    cluster.delay_all(&["client"], Duration::from_millis(100));
+    client.close().await;
+    assert_eq!(leader.status().waiters, 0);
+
+    held.release().await.unwrap();
     cluster.stop_all().await;
 }
 

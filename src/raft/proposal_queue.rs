@@ -22,9 +22,9 @@
 //! takes one commit instead of two. If its future is not polled, it is in the next batch, before all later acquires.
 //!
 //! **A command among many waiting sets** may search them. Renewals wait until the committed entries are applied, so a batch has only
-//! a few such commands. A request without one is the exception to the order of the queue: it passes those that don't fit. No other
-//! batch starts beside it, and a lone command is weighed only in the queue. Thousands of them can come at once, and the tasks of their
-//! callers would block the threads at the table's lock, with every renewal behind them.
+//! a few such commands. A request without one is the exception to the order of the queue: it passes those that don't fit.
+//! A batch with many searches runs alone. A lone command is weighed only in the queue: thousands can come at once, and their callers
+//! would block all threads at the table's lock, with every renewal behind them.
 //!
 //! **Rejected:** two small batches at a time, which are slower; three large ones, which are no faster.
 

@@ -88,13 +88,14 @@ impl<T> Drop for QueueGuard<'_, T> {
 mod tests {
     use super::*;
 
-    /// A request has a command for each letter, and searches for each `?`.
-    fn take(queue: &Mutex<WaitingProposals<&'static str>>, max: usize) -> Vec<&'static str> {
+    /// A request has a command for each letter, and searches for each `?`. Also returns the commands and searches of the batch.
+    fn take(queue: &Mutex<WaitingProposals<&'static str>>, max: usize) -> (Vec<&'static str>, usize, usize) {
         let weigh = |request: &&str| {
             let searches = request.matches('?').count();
             Weight { commands: request.len() - searches, searches }
         };
-        lock(queue).take(max, weigh).0
+        let (requests, weight) = lock(queue).take(max, weigh);
+        (requests, weight.commands, weight.searches)
     }
 
     #[test]
@@ -104,8 +105,8 @@ mod tests {
             .map(|(is_acquire, entry)| WaitingProposals::push(&queue, is_acquire, entry));
         // The client of this entry gives up.
         drop(d);
-        assert_eq!(take(&queue, 3), ["a", "b", "c"]);
-        assert_eq!(take(&queue, 3), ["e"]);
+        assert_eq!(take(&queue, 3), (vec!["a", "b", "c"], 3, 0));
+        assert_eq!(take(&queue, 3), (vec!["e"], 1, 0));
         drop((a, b, c, e));
         assert!(lock(&queue).entries.is_empty());
     }
@@ -114,8 +115,8 @@ mod tests {
     fn commands_of_one_request_stay_together_within_the_limit() {
         let queue = Mutex::default();
         let _queued = ["ab", "cd", "e"].map(|request| WaitingProposals::push(&queue, true, request));
-        assert_eq!(take(&queue, 3), ["ab"]);
-        assert_eq!(take(&queue, 3), ["cd", "e"]);
+        assert_eq!(take(&queue, 3), (vec!["ab"], 2, 0));
+        assert_eq!(take(&queue, 3), (vec!["cd", "e"], 3, 0));
     }
 
     #[test]
@@ -123,7 +124,7 @@ mod tests {
         let queue = Mutex::default();
         let _queued = [(false, "a???"), (false, "b???"), (false, "c?"), (true, "d")]
             .map(|(has_acquire, request)| WaitingProposals::push(&queue, has_acquire, request));
-        assert_eq!(take(&queue, 5), ["a???", "d"]);
-        assert_eq!(take(&queue, 5), ["b???", "c?"]);
+        assert_eq!(take(&queue, 5), (vec!["a???", "d"], 2, 3));
+        assert_eq!(take(&queue, 5), (vec!["b???", "c?"], 2, 4));
     }
 }

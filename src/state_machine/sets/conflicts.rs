@@ -219,7 +219,10 @@ impl LeaseTable {
         let (from, before) = (orders.start, orders.end);
         injected!(SetOvertaken => let before = 0);
         self.sets.wanted.overlapping(member).flat_map(move |lane| {
-            let last = lane.first_exclusive().filter(|_| reach == Reach::FirstExclusive).unwrap_or(u64::MAX);
+            let last = match reach {
+                Reach::WholeLine => u64::MAX,
+                Reach::FirstExclusive => lane.first_exclusive().unwrap_or(u64::MAX),
+            };
             let earlier =
                 lane.conflicting_from(from, mode).take_while(move |order| *order < before && *order <= last);
             let name = lane.name.max(&member.name);

@@ -9,10 +9,6 @@ use crate::{
     types::{AgentName, Permissions, Rights, Role, user},
 };
 
-pub(super) const ONLY_THIS_SIDE_USES_TLS: &str = "the other side does not use TLS, this side does; give that agent the secret (AgentBuilder::secret) or certificates (AgentBuilder::tls), or give this side none";
-/// The answer to a TLS handshake is not that of an agent, with or without TLS.
-pub(super) const OTHER_PROTOCOL: &str = "the other side speaks another protocol, such as HTTP; give the port that the agent listens on (AgentBuilder::listen), not its HTTP port";
-
 /// The certificates and access rules of a transport. Without TLS every peer can claim any name and role.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Security {

@@ -39,7 +39,8 @@ pub(super) async fn connect(
     tls: &Tls,
     _: Stream,
     _: Role,
-) -> Result<(Stream, PeerCertificate), NotSentReason> {
+    _: bool,
+) -> Result<Option<(Stream, PeerCertificate)>, NotSentReason> {
     match *tls {}
 }
 

@@ -15,7 +15,7 @@ use super::{
         error::{AcceptError, NotSentReason, RejectionCode},
         framed,
         handshake::HandshakeRejection,
-        security::{CurrentPermissions, ONLY_THIS_SIDE_USES_TLS, OTHER_PROTOCOL, PeerIdentity, Security},
+        security::{CurrentPermissions, PeerIdentity, Security},
     },
     TcpSettings,
     network::RawStream,
@@ -142,16 +142,13 @@ pub(super) async fn connect(
         }
         return Ok((stream, PeerCertificate(None)));
     };
-    match tls_handshake::connect(tls, stream, role).await {
-        Err(NotSentReason::Tls { detail })
-            if matches!(detail.as_str(), ONLY_THIS_SIDE_USES_TLS | OTHER_PROTOCOL)
-                && security.also_speaks_plaintext() =>
-        {
-            let unreachable =
-                |error: std::io::Error| NotSentReason::Unreachable { detail: error.to_string() };
-            let stream: Stream = network.dial(host).await.map_err(unreachable)?;
-            Ok((stream, PeerCertificate(None)))
-        }
-        result => result,
+    if let Some(encrypted) =
+        tls_handshake::connect(tls, stream, role, security.also_speaks_plaintext()).await?
+    {
+        return Ok(encrypted);
     }
+
+    let unreachable = |error: std::io::Error| NotSentReason::Unreachable { detail: error.to_string() };
+    let stream: Stream = network.dial(host).await.map_err(unreachable)?;
+    Ok((stream, PeerCertificate(None)))
 }

@@ -17,7 +17,7 @@ use super::{
         error::{AcceptError, NotSentReason},
         framed::until_next_multiple,
         handshake::MAGIC,
-        security::{ONLY_THIS_SIDE_USES_TLS, OTHER_PROTOCOL, PeerIdentity},
+        security::PeerIdentity,
         tls::{self, ALPN, Certificate, ConnectionSide, Credentials, Tls},
     },
     first_byte::FirstByte,
@@ -36,6 +36,8 @@ use crate::{
 };
 
 const NOT_READ: &str = "the certificates were not read yet";
+/// The answer to a TLS handshake is not that of an agent, with or without TLS.
+const OTHER_PROTOCOL: &str = "the other side speaks another protocol, such as HTTP; give the port that the agent listens on (AgentBuilder::listen), not its HTTP port";
 
 /// A certificate that was valid in the handshake.
 pub(super) struct VerifiedCertificate {
@@ -227,11 +229,14 @@ fn is_tls_error(error: &io::Error) -> bool {
 }
 
 /// Makes the handshake as the caller. That of a member doesn't wait behind those of clients, because all their renewals may need it.
+///
+/// With `permits_plaintext`, an answer that is not TLS gives `None`, and no error.
 pub(super) async fn connect(
     tls: &Tls,
     stream: Stream,
     role: Role,
-) -> Result<(Stream, PeerCertificate), NotSentReason> {
+    permits_plaintext: bool,
+) -> Result<Option<(Stream, PeerCertificate)>, NotSentReason> {
     let refused = |detail| NotSentReason::Tls { detail };
     // The files may have been renewed at the last moment.
     if tls.credentials().is_some_and(|it| it.has_expired()) && tls.may_reload_after_failure() {
@@ -250,15 +255,21 @@ pub(super) async fn connect(
             let peer = check_protocol(connection)
                 .and_then(|()| VerifiedCertificate::new(tls, credentials, connection, ConnectionSide::Callee))
                 .map_err(refused)?;
-            Ok((Box::new(EncryptedStream(TlsStream::Client(stream))), PeerCertificate(Some(peer))))
+            Ok(Some((Box::new(EncryptedStream(TlsStream::Client(stream))), PeerCertificate(Some(peer)))))
         }
         Err(error) => {
             reload_after_failure(tls);
-            let detail = tls::describe_connect_error(&error);
+            let has_no_tls = tls::has_answered_without_tls(&error);
+            if has_no_tls && permits_plaintext {
+                return Ok(None);
+            }
+
             // An agent without TLS answers with a rejection of its own protocol. No secret helps with any other answer.
-            if detail == ONLY_THIS_SIDE_USES_TLS && first_byte.get() != Some(MAGIC[0]) {
+            if has_no_tls && first_byte.get() != Some(MAGIC[0]) {
                 return Err(refused(OTHER_PROTOCOL.to_owned()));
             }
+
+            let detail = tls::describe_connect_error(&error);
             Err(if is_tls_error(&error) { refused(detail) } else { NotSentReason::Handshake { detail } })
         }
     }

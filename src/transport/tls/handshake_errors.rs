@@ -4,10 +4,9 @@ use std::io;
 
 use rustls::{AlertDescription, CertificateError, Error};
 
-use super::{
-    super::{error::AcceptError, security::ONLY_THIS_SIDE_USES_TLS},
-    Certificate,
-};
+use super::{super::error::AcceptError, Certificate};
+
+const ONLY_THIS_SIDE_USES_TLS: &str = "the other side does not use TLS, this side does; give that agent the secret (AgentBuilder::secret) or certificates (AgentBuilder::tls), or give this side none";
 
 /// A handshake doesn't tell whether the two belong together. With the real secret, a rehearsed recovery could replace the cluster.
 const OTHER_AUTHORITY: &str = "the two sides have different secrets or authorities; keep them different if one side is a rehearsed \
@@ -18,10 +17,15 @@ const OTHER_AUTHORITY: &str = "the two sides have different secrets or authoriti
 const HAS_EXPIRED: &str = "has expired (or an intermediate one has, or a clock is wrong); issue a new one with `leasehold certs issue`, or \
                            with `leasehold ticket`; get an intermediate one from your authority";
 
+/// Whether the caller's handshake has failed because the other side doesn't speak TLS.
+pub(in super::super) fn has_answered_without_tls(error: &io::Error) -> bool {
+    matches!(rustls_error(error), Some(Error::InvalidMessage(_)))
+}
+
 /// Describes an error of the caller.
 pub(in super::super) fn describe_connect_error(error: &io::Error) -> String {
     match rustls_error(error) {
-        Some(Error::InvalidMessage(_)) => ONLY_THIS_SIDE_USES_TLS.to_owned(),
+        _ if has_answered_without_tls(error) => ONLY_THIS_SIDE_USES_TLS.to_owned(),
         Some(Error::InvalidCertificate(error)) => {
             format!("the certificate of the agent there {}", describe_invalid_certificate(error))
         }

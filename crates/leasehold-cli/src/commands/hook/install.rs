@@ -1,6 +1,6 @@
 //! `hook --install`: adds the server and the hook to the settings of a project.
 //!
-//! It adds, and updates a hook that an earlier release has written. If the files have other settings for leasehold, or can't be understood, it changes none of them.
+//! It only adds. If the files have other settings for leasehold, or can't be understood, it changes none of them.
 
 use std::{
     fs::{self, Permissions},
@@ -242,11 +242,7 @@ impl Settings {
     }
 
     fn add(&mut self, keys: &[&str], value: &Value) -> Result<(), CliError> {
-        self.change(json_text::add(&self.text, keys, value))
-    }
-
-    fn change(&mut self, text: Result<String, String>) -> Result<(), CliError> {
-        self.text = text.map_err(|cause| {
+        self.text = json_text::add(&self.text, keys, value).map_err(|cause| {
             CliError::new(format!("can't add to {:?}", self.path))
                 .because(cause)
                 .help("nothing was changed; make the file plain JSON")
@@ -268,11 +264,9 @@ impl Settings {
         let is_own = |hook: &Value| {
             hook["command"].as_str().is_some_and(|old| old.starts_with(call) || is_hook_command(old))
         };
-        let find_own = |(number, group): (usize, &Value)| {
-            Some((number, group["hooks"].as_array()?.iter().position(is_own)?))
-        };
-        let Some((group, hook)) = groups.as_array().into_iter().flatten().enumerate().find_map(find_own)
-        else {
+        let mut hooks =
+            groups.as_array().into_iter().flatten().filter_map(|group| group["hooks"].as_array()).flatten();
+        let Some(old) = hooks.find(|hook| is_own(hook)) else {
             let mut group = json!({ "hooks": [{ "type": "command", "command": format!("{call}{end}") }] });
             if let Some(matcher) = matcher {
                 group["matcher"] = matcher.into();
@@ -283,18 +277,12 @@ impl Settings {
             return self.add(&["hooks", event], &json!([group]));
         };
 
-        let old = &groups[group]["hooks"][hook];
-        let (group, hook) = (group.to_string(), hook.to_string());
-        let key = |name| ["hooks", event, &group, "hooks", &hook, name];
         // The program stays the same as the server's, even if this one is in another place.
         let old_call = old["command"].as_str().and_then(|command| command.strip_suffix(end));
         if old_call.is_none_or(|old_call| flags_of(old_call) != flags_of(call)) {
             return Err(self.conflict("hook"));
         }
-        match timeout {
-            Some(timeout) if old.get("timeout").is_none() => self.add(&key("timeout"), &timeout.into()),
-            _ => Ok(()),
-        }
+        Ok(())
     }
 
     fn conflict(&self, what: &str) -> CliError {

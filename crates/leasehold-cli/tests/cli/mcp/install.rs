@@ -135,16 +135,15 @@ fn installed_hooks_keep_their_prefix_and_their_program() {
     let new = laptop.json(".claude/settings.json");
     assert_eq!(new["hooks"]["SessionEnd"][0]["hooks"][0]["timeout"], 30);
     let mut old = new.clone();
-    let end = old["hooks"]["SessionEnd"][0]["hooks"][0].as_object_mut().unwrap();
-    end.remove("timeout");
+    old["hooks"].as_object_mut().unwrap().remove("SessionEnd").unwrap();
     fs::write(laptop.root().join(".claude/settings.json"), format!("{old:#}")).unwrap();
     laptop.install(&["--local"]).assert(0, &[]);
     assert_eq!(laptop.json(".claude/settings.json"), new);
 
-    let moved = |text: String| text.replace(env!("CARGO_BIN_EXE_leasehold"), "/opt/leasehold-0.1.1");
+    let moved = |text: String| text.replace(env!("CARGO_BIN_EXE_leasehold"), "/opt/leasehold");
     fs::write(laptop.root().join(".claude/settings.json"), moved(old.to_string())).unwrap();
     fs::write(laptop.root().join(".mcp.json"), moved(laptop.text(".mcp.json"))).unwrap();
-    assert!(laptop.install(&["--local"]).stdout.contains(r#"using the program "/opt/leasehold-0.1.1""#));
+    assert!(laptop.install(&["--local"]).stdout.contains(r#"using the program "/opt/leasehold""#));
     assert_eq!(laptop.json(".claude/settings.json").to_string(), moved(new.to_string()));
 }
 

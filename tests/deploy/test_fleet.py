@@ -32,7 +32,7 @@ def test_three_commands_lead_from_an_empty_folder_to_a_lease_with_tls(project):
     assert len(commands) == 3 and not any(re.search("[;&|]", command) for command in commands)
     assert not list(project.folder.iterdir())
     output = [project.shell(command) for command in commands][-1]
-    assert re.search(r"orders +\S+ +\d{10,} .* held", output), output
+    assert re.search(r"orders +\S+ +\d{10,} .* watchdog", output), output
 
     containers = project.containers()
     assert len(containers) == 3

@@ -132,8 +132,8 @@ def test_cron_job_fails_without_a_cluster(app: Namespace) -> None:
     patch = [
         {"op": "add", "path": "/spec/suspend", "value": True},
         {"op": "add", "path": "/spec/jobTemplate/spec/backoffLimit", "value": 0},
-        {"op": "test", "path": f"{command}/6", "value": "--wait"},
-        {"op": "replace", "path": f"{command}/7", "value": "5s"},
+        {"op": "test", "path": f"{command}/7", "value": "--wait"},
+        {"op": "replace", "path": f"{command}/8", "value": "5s"},
     ]
     app.apply("cron-job", patch=patch)
     app.kubectl("create", "job", "alone", "--from=cronjob/report")

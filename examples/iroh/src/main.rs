@@ -128,7 +128,12 @@ async fn count(agent: &Agent, counter: &Counter, creates_cluster: bool) -> Resul
         while !leadership.is_recalled() {
             match block_in_place(|| counter.increment(leadership.token())) {
                 // This process was paused, and another one counts by now. An error would end the campaigns.
-                Err(error) if matches!(error.downcast_ref(), Some(leasehold::errors::FenceError::Stale { .. })) && !leadership.is_leader() => break,
+                Err(error)
+                    if matches!(error.downcast_ref(), Some(leasehold::errors::FenceError::Stale { .. }))
+                        && !leadership.is_leader() =>
+                {
+                    break;
+                }
                 counted => counted?,
             };
             tokio::time::sleep(Duration::from_millis(500)).await;

@@ -229,19 +229,11 @@ async fn longest_renewal(client: &Client) -> Result<Duration> {
     // A stall delays the acquire as well.
     let began = Instant::now();
     let lease = client.lease("renewed").ttl(TTL).acquire().await?;
-    let mut longest = began.elapsed();
-    loop {
-        // The status is timed, too, or a stall could hide in it.
-        let began = Instant::now();
-        lease.renew().await?;
-        let waiters = client.status().await?.waiters;
-        longest = longest.max(began.elapsed());
+    let acquire = began.elapsed();
 
-        if waiters == 0 {
-            lease.release().await?;
-            return Ok(longest);
-        }
-    }
+    let longest = renew_until_no_waiter(&lease, async || Ok(client.status().await?.waiters)).await?;
+    lease.release().await?;
+    Ok(longest.max(acquire))
 }
 
 async fn longest_renewal_embedded(requests: &[Request]) -> Result<Duration> {
@@ -264,13 +256,26 @@ async fn longest_renewal_embedded(requests: &[Request]) -> Result<Duration> {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 
-    queued.shutdown().await;
+    queued.abort_all();
     drop(first);
+    renew_until_no_waiter(&renewed, async || Ok(agent.status().waiters)).await
+}
+
+/// Returns the time of the longest renewal.
+async fn renew_until_no_waiter(
+    lease: &Lease,
+    count_waiters: impl AsyncFn() -> Result<u64>,
+) -> Result<Duration> {
     let mut longest = Duration::ZERO;
-    while agent.status().waiters > 0 {
+    loop {
+        // The count is timed, too, or a stall could hide in it.
         let began = Instant::now();
-        renewed.renew().await?;
+        lease.renew().await?;
+        let waiters = count_waiters().await?;
         longest = longest.max(began.elapsed());
+
+        if waiters == 0 {
+            return Ok(longest);
+        }
     }
-    Ok(longest)
 }

@@ -16,7 +16,7 @@ use super::{
     harness::Storage,
 };
 use crate::{
-    S,
+    MS, S,
     seeds::{run_seeds, seeds},
 };
 
@@ -242,4 +242,27 @@ fn large_fleet_with_hints_in_memory_makes_few_calls() {
 #[ignore = "takes long without optimisation; .ci/full runs it"]
 fn large_fleet_with_hints_and_disks_makes_few_calls() {
     check_bounds(large_size(), Source::Hints, Storage::Disks, Phase::FullRestart);
+}
+
+/// A learner that is removed and still runs is no member, so all followers would ask it in turn.
+#[test]
+fn learners_that_stop_just_after_their_leader_get_their_answers() {
+    run_seeds(seeds(1, 20), |seed| {
+        Crowd::run(seed, 12, Source::Dns, Storage::Memory, async |crowd| {
+            crowd.start_together().await;
+            crowd.all_hold().await;
+            crowd.sim.sleep(5 * S).await;
+            let is_learner =
+                |agent: &usize| crowd.sim.agent(*agent).unwrap().status().role == MemberRole::Learner;
+            let learners: Vec<usize> = (0..crowd.size).filter(is_learner).take(3).collect();
+
+            // Their requests still wait for those of others when the leader hands over.
+            crowd.sim.nemesis(NemesisOp::Stop(crowd.leader_except(None).unwrap()));
+            crowd.sim.sleep(90 * MS).await;
+            let began = crowd.sim.now();
+            crowd.stop(&learners).await;
+            let took = crowd.sim.now() - began;
+            assert!(took < S, "the learners have stopped after {took:?}");
+        })
+    });
 }

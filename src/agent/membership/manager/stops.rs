@@ -110,14 +110,13 @@ impl MembershipManager {
 
         // No quorum depends on a learner, so its removal can wait for those of others.
         let is_voter = self.consensus.voter_sets().iter().any(|voters| voters.contains(&node));
-        if departure == Departure::ForGood
-            && !is_voter
-            && let Some(time) = self.gathering_time()
-        {
+        let is_listed = || self.consensus.membership().members.contains_key(&node);
+        let is_ending_learner = departure == Departure::ForGood && !is_voter && is_listed();
+        if is_ending_learner && let Some(time) = self.gathering_time() {
             runtime::sleep(time).await;
         }
 
-        self.run_change(move |manager, view| async move {
+        let change = self.run_change(move |manager, view| async move {
             if view.membership.has_start_after(node, start_number) {
                 // The request was delayed, and its process has ended.
                 return Ok(());
@@ -140,8 +139,13 @@ impl MembershipManager {
                 }
                 None => manager.note_goodbye(&view, node).await,
             }
-        })
-        .await
+        });
+
+        match change.await {
+            // This leader has removed the learner with others, and has then handed over. The next one doesn't call it.
+            Err(RequestError::NotLeader { .. }) if is_ending_learner && !is_listed() => Ok(()),
+            result => result,
+        }
     }
 
     /// Over slow links, a new leader hears its voters long before the learners that could take a vote.

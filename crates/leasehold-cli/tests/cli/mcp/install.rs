@@ -141,7 +141,7 @@ fn installed_hooks_keep_their_prefix_and_their_program() {
     assert_eq!(laptop.json(".claude/settings.json"), new);
 
     let moved = |text: String| text.replace(env!("CARGO_BIN_EXE_leasehold"), "/opt/leasehold");
-    fs::write(laptop.root().join(".claude/settings.json"), moved(old.to_string())).unwrap();
+    fs::write(laptop.root().join(".claude/settings.json"), moved(new.to_string())).unwrap();
     fs::write(laptop.root().join(".mcp.json"), moved(laptop.text(".mcp.json"))).unwrap();
     assert!(laptop.install(&["--local"]).stdout.contains(r#"using the program "/opt/leasehold""#));
     assert_eq!(laptop.json(".claude/settings.json").to_string(), moved(new.to_string()));

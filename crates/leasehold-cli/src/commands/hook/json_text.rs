@@ -24,13 +24,8 @@ pub(super) fn add(text: &str, keys: &[&str], value: &Value) -> Result<String, St
     }
 }
 
-/// The member of an object. A number as the key can also mean an item of an array.
+/// The member of an object.
 fn member<'a>(container: &'a RawValue, key: &str) -> Result<Option<&'a RawValue>, String> {
-    if let (Ok(index), Ok(items)) =
-        (key.parse::<usize>(), serde_json::from_str::<Vec<&RawValue>>(container.get()))
-    {
-        return Ok(items.get(index).copied());
-    }
     let members: BTreeMap<String, &RawValue> = serde_json::from_str(container.get())
         .map_err(|_| format!("the value that should contain {key:?} is not an object"))?;
     Ok(members.get(key).copied())

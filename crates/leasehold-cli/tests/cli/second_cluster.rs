@@ -1,5 +1,7 @@
 //! Another cluster begins to answer at the address in `--join`.
 
+use tempfile::TempDir;
+
 use crate::{
     harness::{Process, free_addresses, json_lines, leasehold, wait_for},
     replicas::{first_line, output, ready, stop},
@@ -14,16 +16,27 @@ fn start(address: &str, flags: &[&str]) -> Process {
     agent
 }
 
+/// During its bootstrap wait, a new cluster would give way to the first one.
+fn start_second_cluster(address: &str, dir: &TempDir) -> Process {
+    let data = dir.path().to_str().unwrap();
+    start(address, &["--founder", address, "--data-dir", data, "--danger-holders-gone"])
+}
+
 #[test]
 #[ignore = "waits until the agent asks its list again; .ci/full runs it"]
 fn only_member_stops_with_the_error_of_its_start_when_the_cluster_to_join_answers() {
-    let [own, other] = free_addresses();
-    let dir = tempfile::tempdir().unwrap();
+    let [own, other, nobody] = free_addresses();
+    let [dir, other_dir] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let data = dir.path().to_str().unwrap();
     stop([start(&own, &["--founder", &own, "--data-dir", data])]);
 
+    // The only member would wait for a silent address, so an agent without a cluster answers there.
+    let without_cluster =
+        Process::spawn(&mut leasehold(&["agent", "--name", &other, "--listen", &other, "--join", &nobody]));
     let alone = start(&own, &["--join", &other, "--data-dir", data]);
-    let mut to_join = start(&other, &["--founder", &other]);
+    drop(without_cluster);
+
+    let mut to_join = start_second_cluster(&other, &other_dir);
     let error = ["of which it is the only member", "start it with an empty data directory"];
     alone.wait().assert(74, &error);
     assert!(to_join.is_running());
@@ -36,11 +49,11 @@ fn only_member_stops_with_the_error_of_its_start_when_the_cluster_to_join_answer
 #[ignore = "waits until the agent asks its list again; .ci/full runs it"]
 fn cluster_of_two_goes_on_and_status_warns_of_a_cluster_that_only_its_follower_knows() {
     let [first, second, stale] = free_addresses();
-    let dir = tempfile::tempdir().unwrap();
+    let [dir, other_dir] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let _leader = start(&first, &["--founder", &first]);
     let list = format!("{first},{stale}");
     let mut follower = start(&second, &["--join", &list, "--data-dir", dir.path().to_str().unwrap()]);
-    let mut other = start(&stale, &["--founder", &stale]);
+    let mut other = start_second_cluster(&stale, &other_dir);
 
     let warning = format!("a second cluster ({})", ready(&mut other, "cluster"));
     wait_for("the warning", || {

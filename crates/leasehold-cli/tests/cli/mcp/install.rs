@@ -145,6 +145,11 @@ fn installed_hooks_keep_their_prefix_and_their_program() {
     fs::write(laptop.root().join(".mcp.json"), moved(laptop.text(".mcp.json"))).unwrap();
     assert!(laptop.install(&["--local"]).stdout.contains(r#"using the program "/opt/leasehold""#));
     assert_eq!(laptop.json(".claude/settings.json").to_string(), moved(new.to_string()));
+
+    // A server's command may be a launcher such as `uvx`, so a missing hook gets the running program.
+    fs::write(laptop.root().join(".claude/settings.json"), moved(old.to_string())).unwrap();
+    laptop.install(&["--local"]).assert(0, &[]);
+    assert_eq!(laptop.json(".claude/settings.json")["hooks"]["SessionEnd"], new["hooks"]["SessionEnd"]);
 }
 
 #[test]

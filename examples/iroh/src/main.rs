@@ -20,6 +20,7 @@ use iroh::{PublicKey, RelayUrl, SecretKey};
 use leasehold::{
     Agent,
     elections::Leadership,
+    errors::FenceError,
     peers::{Peers, StreamNetwork},
     security::Secret,
 };
@@ -129,7 +130,7 @@ async fn count(agent: &Agent, counter: &Counter, creates_cluster: bool) -> Resul
             match block_in_place(|| counter.increment(leadership.token())) {
                 // This process was paused, and another one counts by now. An error would end the campaigns.
                 Err(error)
-                    if matches!(error.downcast_ref(), Some(leasehold::errors::FenceError::Stale { .. }))
+                    if matches!(error.downcast_ref(), Some(FenceError::Stale { .. }))
                         && !leadership.is_leader() =>
                 {
                     break;

@@ -16,8 +16,9 @@ use rustls::{
 };
 use x509_cert::{
     Certificate,
-    der::{Decode as _, Encode as _, EncodePem as _, asn1::BitString, pem::LineEnding},
+    der::{self, Any, Decode as _, Encode as _, EncodePem as _, asn1::BitString, pem::LineEnding},
     ext::pkix::{BasicConstraints, SubjectKeyIdentifier},
+    name::Name,
     spki::SubjectPublicKeyInfoOwned,
 };
 
@@ -30,6 +31,9 @@ const ALGORITHMS: [(SignatureScheme, &SignatureAlgorithm); 4] = [
     (SignatureScheme::ED25519, &rcgen::PKCS_ED25519),
     (SignatureScheme::RSA_PKCS1_SHA256, &rcgen::PKCS_RSA_SHA256),
 ];
+
+/// The issuer follows the version, the serial number and the algorithm in a `TBSCertificate` (RFC 5280).
+const ISSUER_POSITION: usize = 3;
 
 pub(super) struct Authority {
     /// The whole file of certificates.
@@ -65,7 +69,7 @@ impl Authority {
             ));
         }
         let has_key = |certificate: &Certificate| {
-            certificate.tbs_certificate.subject_public_key_info.subject_public_key
+            certificate.tbs_certificate().subject_public_key_info().subject_public_key
                 == key.public.subject_public_key
         };
         let Some(certificate) = certificates.into_iter().find(has_key) else {
@@ -76,7 +80,7 @@ impl Authority {
             .because("no certificate is for this key")
             .help("use the two files that were created together"));
         };
-        if matches!(certificate.tbs_certificate.get::<BasicConstraints>(), Ok(Some((_, found))) if !found.ca)
+        if matches!(certificate.tbs_certificate().get_extension::<BasicConstraints>(), Ok(Some((_, found))) if !found.ca)
         {
             return Err(unusable(
                 &cert_path,
@@ -93,20 +97,33 @@ impl Authority {
     /// A certificate for this key, in PEM.
     pub(super) fn sign(&self, params: &CertificateParams, key: &KeyPair) -> Result<String, CliError> {
         let (mut params, mut issuer) = (params.clone(), CertificateParams::default());
-        let own = &self.certificate.tbs_certificate;
-        if let Ok(Some((_, SubjectKeyIdentifier(id)))) = own.get() {
+        let own = self.certificate.tbs_certificate();
+        if let Ok(Some((_, SubjectKeyIdentifier(id)))) = own.get_extension() {
             params.use_authority_key_identifier_extension = true;
-            issuer.key_identifier_method = KeyIdMethod::PreSpecified(id.into_bytes());
+            issuer.key_identifier_method = KeyIdMethod::PreSpecified(id.as_bytes().to_vec());
         }
         let draft = params.signed_by(key, &Issuer::new(issuer, &self.key)).map_err(failed)?;
+
         // Verifiers compare the issuer's name byte for byte, and rcgen can't write every name.
-        let mut certificate = Certificate::from_der(draft.der()).map_err(failed)?;
-        certificate.tbs_certificate.issuer = own.subject.clone();
-        let signature =
-            self.key.sign(&certificate.tbs_certificate.to_der().map_err(failed)?).map_err(failed)?;
-        certificate.signature = BitString::from_bytes(&signature).map_err(failed)?;
-        certificate.to_pem(LineEnding::LF).map_err(failed)
+        let draft = Certificate::from_der(draft.der()).map_err(failed)?;
+        let content = with_issuer(&draft, own.subject()).map_err(failed)?;
+        let signature = self.key.sign(&content.to_der().map_err(failed)?).map_err(failed)?;
+        to_pem(content, &draft, &signature).map_err(failed)
     }
+}
+
+/// The signed part of a certificate, with another issuer. The types of x509-cert can't be changed.
+fn with_issuer(draft: &Certificate, issuer: &Name) -> der::Result<Any> {
+    let mut fields = Vec::<Any>::from_der(&draft.tbs_certificate().to_der()?)?;
+    fields[ISSUER_POSITION] = Any::encode_from(issuer)?;
+    Any::encode_from(&fields)
+}
+
+/// The certificate with this content and this signature, and with the algorithm of the draft.
+fn to_pem(content: Any, draft: &Certificate, signature: &[u8]) -> der::Result<String> {
+    let algorithm = Any::encode_from(draft.signature_algorithm())?;
+    let signature = Any::encode_from(&BitString::from_bytes(signature)?)?;
+    Certificate::from_der(&vec![content, algorithm, signature].to_der()?)?.to_pem(LineEnding::LF)
 }
 
 fn failed(error: impl fmt::Display) -> CliError {

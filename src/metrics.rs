@@ -255,7 +255,9 @@ pub(crate) fn record_status(
     set("leasehold_shortest_remaining_seconds", remaining);
     if let Some(DiskUsage { used, free }) = disk {
         set("leasehold_disk_used_bytes", used as f64);
-        set("leasehold_disk_free_bytes", free as f64);
+        if let Some(free) = free {
+            set("leasehold_disk_free_bytes", free as f64);
+        }
     }
     if let Some(expires) = certificate_expires {
         set("leasehold_certificate_expiry_timestamp_seconds", expires as f64);

@@ -1,6 +1,17 @@
 //! The file operations that differ between Unix and Windows.
 
-pub(crate) use self::system::{lock_file_options, rename, sync_dir, sync_file};
+use std::{fs::TryLockError, io};
+
+pub(crate) use self::system::{free_space, lock_file_options, rename, sync_dir, sync_file};
+
+/// Whether a lock on a file was granted. False if another one is in the way.
+pub(crate) fn is_granted(attempt: Result<(), TryLockError>) -> io::Result<bool> {
+    match attempt {
+        Ok(()) => Ok(true),
+        Err(TryLockError::WouldBlock) => Ok(false),
+        Err(TryLockError::Error(error)) => Err(error),
+    }
+}
 
 #[cfg(not(windows))]
 mod system {
@@ -30,6 +41,12 @@ mod system {
         let mut options = File::options();
         options.create(true).truncate(false).write(true);
         options
+    }
+
+    /// The bytes that a user without privileges can still write to the disk of this path. `None` if that is unknown.
+    pub(crate) fn free_space(path: &Path) -> Option<u64> {
+        let disk = rustix::fs::statvfs(path).ok()?;
+        Some(disk.f_bavail.saturating_mul(disk.f_frsize))
     }
 }
 
@@ -93,6 +110,11 @@ mod system {
         let mut options = File::options();
         options.create(true).truncate(false).write(true).share_mode(FILE_SHARE_READ | FILE_SHARE_WRITE);
         options
+    }
+
+    /// Neither std nor rustix can ask Windows.
+    pub(crate) fn free_space(_: &Path) -> Option<u64> {
+        None
     }
 
     fn open_for_writing(path: &Path) -> io::Result<File> {

@@ -35,7 +35,7 @@ impl LockedFile {
 
 impl Drop for LockedFile {
     fn drop(&mut self) {
-        if let Err(error) = fs2::FileExt::unlock(&*self.0) {
+        if let Err(error) = self.0.unlock() {
             tracing::debug!(%error, "a file was not unlocked; closing it has the same effect");
         }
     }

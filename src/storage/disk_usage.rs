@@ -2,20 +2,23 @@
 
 use std::{fs, io, path::Path};
 
+use crate::runtime::file_system::free_space;
+
 /// The use of a disk, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct DiskUsage {
     /// The size of all files in the data directory.
     pub(crate) used: u64,
-    /// The space that the agent can still use.
-    pub(crate) free: u64,
+    /// The space that the agent can still use, if the system tells it.
+    pub(crate) free: Option<u64>,
 }
 
 impl DiskUsage {
     /// Measures a data directory. Blocks.
     pub(crate) fn of(dir: &Path) -> io::Result<Self> {
-        let free = fs2::available_space(dir)?;
-        Ok(Self { used: size_of(dir), free })
+        // A directory that is gone has no size, not a size of zero.
+        fs::metadata(dir)?;
+        Ok(Self { used: size_of(dir), free: free_space(dir) })
     }
 }
 
@@ -39,7 +42,7 @@ mod tests {
         fs::write(dir.path().join("identity"), [0; 10]).unwrap();
         fs::write(dir.path().join("log/db"), [0; 100]).unwrap();
         let usage = DiskUsage::of(dir.path()).unwrap();
-        assert!(usage.used == 110 && usage.free > 0, "{usage:?}");
+        assert!(usage.used == 110 && usage.free.is_some_and(|free| free > 0) == cfg!(unix), "{usage:?}");
         assert!(DiskUsage::of(&dir.path().join("missing")).is_err());
     }
 }

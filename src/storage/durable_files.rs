@@ -12,10 +12,8 @@ use std::{
     time::Duration,
 };
 
-use fs2::FileExt as _;
-
 use super::{error::StorageError, private_files};
-use crate::runtime::file_system::sync_file;
+use crate::runtime::file_system::{is_granted, sync_file};
 pub(super) use crate::runtime::file_system::{rename, sync_dir};
 
 /// Writes the file `name` in `dir`, by way of the file `temporary_name`. `write` writes its content.
@@ -148,9 +146,5 @@ pub(crate) fn lock_within(file: &File, milliseconds: u32) -> io::Result<bool> {
 
 /// Locks the file for as long as it stays open. `false` if another process or handle has the lock.
 pub(crate) fn try_lock(file: &File) -> io::Result<bool> {
-    match file.try_lock_exclusive() {
-        Ok(()) => Ok(true),
-        Err(error) if error.raw_os_error() == fs2::lock_contended_error().raw_os_error() => Ok(false),
-        Err(error) => Err(error),
-    }
+    is_granted(file.try_lock())
 }

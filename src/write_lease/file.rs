@@ -180,7 +180,7 @@ impl Store for FileStore {
     async fn release(&self, request: &StoreRequest, _: Token) -> Result<(), BoxError> {
         if let Some(file) = self.held.remove(request.id) {
             // A heartbeat may still use the file, so dropping it here would not always unlock it.
-            fs2::FileExt::unlock(&*file.0)?;
+            file.0.unlock()?;
         }
         Ok(())
     }

@@ -249,7 +249,7 @@ impl Sim {
             return;
         }
         for (_, file) in locked_files.borrow_mut().extract_if(.., |(process, _)| *process == ended) {
-            if let Some(Err(error)) = file.upgrade().map(|file| fs2::FileExt::unlock(&*file)) {
+            if let Some(Err(error)) = file.upgrade().map(|file| file.unlock()) {
                 tracing::warn!(%error, "the lock file of a crashed client stays locked");
             }
         }

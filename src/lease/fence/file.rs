@@ -36,8 +36,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use fs2::FileExt;
-
 use super::{FenceError, refuse_stale};
 use crate::{
     runtime::{
@@ -206,7 +204,7 @@ impl FenceFile {
     fn lock_the_lock_file(&self) -> Result<LockedFile, FenceError> {
         let locked = until_in_place(|| {
             let file = open_lock_file(&self.lock_path, &self.folder)?;
-            match FileExt::lock_exclusive(&file) {
+            match file.lock() {
                 Err(error) if needs_write_access(&error) => Err(io::Error::new(
                     io::ErrorKind::PermissionDenied,
                     "this file system locks a file only for users who may write to it",
@@ -227,7 +225,7 @@ impl FenceFile {
         let locked = until_in_place(|| match File::create_new(&self.new_path) {
             Ok(file) => {
                 share_with_writers_of(&self.folder, &file);
-                FileExt::lock_exclusive(&file)?;
+                file.lock()?;
                 LockedFile::if_in_place(file, &self.new_path)
             }
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
@@ -302,9 +300,9 @@ fn until_in_place(attempt: impl Fn() -> io::Result<Option<LockedFile>>) -> io::R
 /// Waits for the lock of a file with a token. `None` if the file has lost its name meanwhile.
 fn lock_existing(path: &Path) -> io::Result<Option<LockedFile>> {
     let file = open_for_locking(File::options(), path)?;
-    match FileExt::lock_exclusive(&file) {
+    match file.lock() {
         // A shared lock still excludes the user who has stored the token. The lock file excludes all others.
-        Err(error) if needs_write_access(&error) => FileExt::lock_shared(&file)?,
+        Err(error) if needs_write_access(&error) => file.lock_shared()?,
         locked => locked?,
     }
     LockedFile::if_in_place(file, path)

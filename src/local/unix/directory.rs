@@ -26,11 +26,15 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use fs2::FileExt;
 use nix::unistd::{Uid, User, geteuid};
 
 use super::{claims::Claims, machine, reserve};
-use crate::{local::LocalError, runtime, transport::Secret, types::ClusterId};
+use crate::{
+    local::LocalError,
+    runtime::{self, file_system::is_granted},
+    transport::Secret,
+    types::ClusterId,
+};
 
 /// The directories of a user's machines, below the home directory. Several machines may share that.
 const IN_HOME: &str = ".local/state/leasehold";
@@ -187,7 +191,7 @@ impl Directory {
 
     /// Whether a process has locked `server.lock`.
     pub(super) fn has_server(&self) -> io::Result<bool> {
-        Ok(!is_granted(FileExt::try_lock_shared(&self.server_lock()?))?)
+        Ok(!is_granted(self.server_lock()?.try_lock_shared())?)
     }
 
     pub(super) fn waiting_lock(&self) -> io::Result<File> {
@@ -196,8 +200,7 @@ impl Directory {
 
     /// Whether a client has locked `waiting.lock`.
     pub(super) fn has_waiting_client(&self) -> bool {
-        let is_free = File::open(self.path.join(WAITING_LOCK))
-            .and_then(|lock| is_granted(FileExt::try_lock_exclusive(&lock)));
+        let is_free = File::open(self.path.join(WAITING_LOCK)).and_then(|lock| is_granted(lock.try_lock()));
         is_free.is_ok_and(|is_free| !is_free)
     }
 
@@ -304,12 +307,4 @@ fn check_owner(found: &fs::Metadata) -> io::Result<()> {
     Err(io::Error::other(format!(
         "it belongs to user {owner}, and this is user {own}; have it deleted, or choose another directory"
     )))
-}
-
-/// Whether a lock was granted. False if another one is in the way.
-pub(super) fn is_granted(attempt: io::Result<()>) -> io::Result<bool> {
-    match attempt {
-        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(false),
-        attempt => attempt.map(|()| true),
-    }
 }

@@ -37,14 +37,14 @@ impl Heartbeats {
     pub(super) fn record(directory: &Directory, token: Token) -> io::Result<()> {
         let file = directory.open_heartbeats()?;
         // Otherwise a slow client could replace a later time by its own.
-        while let Err(error) = fs2::FileExt::lock_exclusive(&file) {
+        while let Err(error) = file.lock() {
             if error.kind() != io::ErrorKind::Interrupted {
                 return Err(error);
             }
         }
         let written = file.write_all_at(&clock::wall_unix_ms().to_le_bytes(), offset(token) as u64);
         // A forked child may have the file open, too.
-        written.and(fs2::FileExt::unlock(&file))
+        written.and(file.unlock())
     }
 
     /// The caller must have locked the directory exclusively.

@@ -10,13 +10,14 @@ use std::{
     time::Duration,
 };
 
-use fs2::FileExt;
-
 use super::{
-    directory::{Directory, Endpoint, is_granted},
+    directory::{Directory, Endpoint},
     launcher::PAUSE,
 };
-use crate::{local::LocalError, runtime};
+use crate::{
+    local::LocalError,
+    runtime::{self, file_system::is_granted},
+};
 
 /// A port on the loopback interface answers at once, unless its process is overloaded.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(50);
@@ -48,7 +49,7 @@ pub(super) async fn wait_for_end(directory: &Directory) -> Result<(), LocalError
     };
     while directory.has_server().map_err(fault)? && directory.endpoint().is_some_and(|now| now.port == port) {
         // It fails while the server looks at it.
-        is_granted(FileExt::try_lock_shared(&waiting)).map_err(fault)?;
+        is_granted(waiting.try_lock_shared()).map_err(fault)?;
         runtime::sleep(PAUSE).await;
     }
     Ok(())

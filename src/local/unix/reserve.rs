@@ -11,7 +11,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use fs2::FileExt;
+use rustix::fs::{FallocateFlags, fallocate};
+
+use crate::runtime::file_system::free_space;
 
 const PARTS: usize = 8;
 /// The agent's log grows in smaller steps.
@@ -31,6 +33,10 @@ fn part(directory: &Path, number: usize) -> PathBuf {
     directory.join(format!("reserve-{number}"))
 }
 
+fn allocate(part: &Path) -> io::Result<()> {
+    Ok(fallocate(File::create(part)?, FallocateFlags::empty(), 0, PART_BYTES)?)
+}
+
 /// The files of a full reserve.
 pub(super) fn parts(directory: &Path) -> impl Iterator<Item = PathBuf> {
     (0..PARTS).map(move |number| part(directory, number))
@@ -47,7 +53,7 @@ pub(super) fn is_lack_of_space(error: &io::Error) -> bool {
 
 /// Whether the disk has less space than the start of an agent may need.
 pub(super) fn is_disk_full(directory: &Path) -> bool {
-    fs2::available_space(directory).is_ok_and(|free| free < PARTS_IN_USE as u64 * PART_BYTES)
+    free_space(directory).is_some_and(|free| free < PARTS_IN_USE as u64 * PART_BYTES)
 }
 
 impl Reserve {
@@ -78,13 +84,11 @@ impl Reserve {
     fn grow(&mut self, parts_min: usize) {
         while self.parts < PARTS {
             let needed = (self.parts + 2).max(PARTS_IN_USE + 1) as u64 * PART_BYTES;
-            if self.parts >= parts_min
-                && !fs2::available_space(&self.directory).is_ok_and(|free| free >= needed)
-            {
+            if self.parts >= parts_min && !free_space(&self.directory).is_some_and(|free| free >= needed) {
                 return;
             }
             let path = part(&self.directory, self.parts);
-            if let Err(error) = File::create(&path).and_then(|file| file.allocate(PART_BYTES)) {
+            if let Err(error) = allocate(&path) {
                 tracing::debug!(%error, "the local cluster can't reserve more disk space");
                 let _ = fs::remove_file(path);
                 // The file system may be unable to allocate at all.

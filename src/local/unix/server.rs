@@ -6,12 +6,10 @@ use std::{
     time::Duration,
 };
 
-use fs2::FileExt;
-
 use super::{
     claims::Claim,
     cleaners::{self, Refresher},
-    directory::{Directory, Endpoint, is_granted},
+    directory::{Directory, Endpoint},
     network::own_network,
     reserve::Reserve,
 };
@@ -20,7 +18,7 @@ use crate::{
     config::Timing,
     error::StartError,
     local::LocalError,
-    runtime::{self, Either, Spawner},
+    runtime::{self, Either, Spawner, file_system::is_granted},
     storage::StorageError,
     transport::Secret,
 };
@@ -47,7 +45,7 @@ impl Server {
     pub(super) async fn start(directory: &Directory) -> Result<Option<Self>, LocalError> {
         let fault = |error| directory.fault(error);
         let lock = directory.server_lock().map_err(fault)?;
-        if !is_granted(FileExt::try_lock_exclusive(&lock)).map_err(fault)? {
+        if !is_granted(lock.try_lock()).map_err(fault)? {
             return Ok(None);
         }
         // The server of a deleted directory would write its files into this one.
@@ -139,7 +137,7 @@ impl Server {
             let applied_before = std::mem::replace(&mut applied, self.agent.status().applied);
             let is_used = applied != applied_before || self.agent.has_deadlines();
             unused = if is_used { Duration::ZERO } else { unused + IDLE_CHECK_INTERVAL };
-            let has_clients = FileExt::try_lock_exclusive(users).is_err();
+            let has_clients = users.try_lock().is_err();
             if (!has_clients || unused >= IDLE_TIME) && directory.has_waiting_client() {
                 return;
             }
@@ -152,7 +150,7 @@ impl Server {
             if idle >= IDLE_TIME || !idle.is_zero() && !directory.is_same(users) {
                 return;
             }
-            let _ = FileExt::unlock(users);
+            let _ = users.unlock();
         }
     }
 }

@@ -9,11 +9,10 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use fs2::FileExt;
 use tokio::sync::Notify;
 
 use super::{
-    directory::{Directory, Endpoint, is_granted},
+    directory::{Directory, Endpoint},
     heartbeats::Heartbeats,
     launcher::{Launcher, PAUSE},
     network::{is_elsewhere, wait_for_end},
@@ -27,6 +26,7 @@ use crate::{
     runtime::{
         self, Either, HostSettings, KeptLock,
         clock::{Clock as _, SystemClock},
+        file_system::is_granted,
         lock, watch,
     },
     transport::{
@@ -132,10 +132,10 @@ async fn enter(
 ) -> Result<(Client, Arc<Session>), LocalError> {
     let fault = |error| directory.fault(error);
     let users = Arc::new(directory.open().map_err(fault)?);
-    if may_host && is_granted(FileExt::try_lock_exclusive(&*users)).map_err(fault)? {
+    if may_host && is_granted(users.try_lock()).map_err(fault)? {
         launcher.host_without_leases().await?;
     }
-    while !is_granted(FileExt::try_lock_shared(&*users)).map_err(fault)? {
+    while !is_granted(users.try_lock_shared()).map_err(fault)? {
         runtime::sleep(PAUSE).await;
     }
     if !may_host {

@@ -6,7 +6,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use fs2::FileExt as _;
 use leasehold::{
     errors::LossReason,
     time::ManualClock,
@@ -65,7 +64,7 @@ fn guards_of_built_in_providers_are_renewed_and_released_while_the_runtime_stand
     let [files @ .., named, default] = guards;
     drop(files);
     for name in ["idle", "custom", "blocked", "dropped"] {
-        wait_until("release", || File::open(folder.path().join(name)).unwrap().try_lock_exclusive().is_ok());
+        wait_until("release", || File::open(folder.path().join(name)).unwrap().try_lock().is_ok());
     }
     for guard in [named, default] {
         idle.block_on(guard.close()).unwrap();

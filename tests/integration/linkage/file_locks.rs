@@ -7,7 +7,6 @@ use std::{
     time::Duration,
 };
 
-use fs2::FileExt;
 use leasehold::{
     ClusterHandle, Lease,
     errors::{StartError, StorageError},
@@ -22,7 +21,7 @@ const LONG: Duration = Duration::from_secs(3_600);
 
 /// Whether another process would find the file locked.
 fn is_locked(path: &Path) -> bool {
-    FileExt::try_lock_exclusive(&File::open(path).unwrap()).is_err()
+    File::open(path).unwrap().try_lock().is_err()
 }
 
 /// The ways in which a stop finds a lease whose work may still run.

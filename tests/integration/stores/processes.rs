@@ -10,7 +10,6 @@ use std::{
     time::Instant,
 };
 
-use fs2::FileExt as _;
 use leasehold::write_leases::{Access, WriteGuard};
 
 use super::{connect, contention, ttl};
@@ -143,7 +142,7 @@ async fn child() {
 fn write(guard: &WriteGuard, resource: &Path) {
     let file = OpenOptions::new().append(true).open(resource).unwrap();
     // Only one write at a time. Closing the file unlocks it, also if the process dies.
-    file.lock_exclusive().unwrap();
+    file.lock().unwrap();
     let last = tokens(resource).last().copied().unwrap_or(0);
     if guard.check().is_ok() {
         let token = guard.token().unwrap().get();

@@ -6,11 +6,10 @@
 
 use std::{fs::File, io, os::unix::fs::OpenOptionsExt as _, path::PathBuf};
 
-use fs2::FileExt;
 use nix::{libc::O_NOFOLLOW, unistd::geteuid};
 use tokio::net::{UnixListener, UnixStream};
 
-use crate::local::system::directory::is_granted;
+use crate::runtime::file_system::is_granted;
 
 const IS_ABSTRACT: bool = cfg!(target_os = "linux");
 
@@ -37,7 +36,7 @@ impl Socket {
             let mut options = File::options();
             options.create(true).truncate(false).write(true).mode(0o600).custom_flags(O_NOFOLLOW);
             let file = options.open(self.0.with_extension("lock"))?;
-            if !is_granted(FileExt::try_lock_exclusive(&file))? {
+            if !is_granted(file.try_lock())? {
                 return Ok(None);
             }
             // The file of the last agent, if there was one.

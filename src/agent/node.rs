@@ -2,6 +2,7 @@
 //! it fails, leaves or shuts down. `startup/build.rs` creates the parts. None of them knows the node.
 
 use std::{
+    mem::DropGuard,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -56,16 +57,6 @@ pub(crate) struct Node {
     registration: Registration,
     driver: Arc<Driver>,
     earlier_guards: OnceLock<EarlierGuards>,
-}
-
-/// Reports the end of the shutdown when it is dropped. So callers don't wait forever if the runtime ends before the
-/// task runs.
-struct ReportDownOnDrop(Arc<Node>);
-
-impl Drop for ReportDownOnDrop {
-    fn drop(&mut self) {
-        self.0.lifecycle().transition_to_down();
-    }
 }
 
 impl Node {
@@ -315,8 +306,9 @@ impl Node {
     /// shutdown runs in its own task, so it continues if the future is dropped.
     pub(super) async fn shut_down(self: &Arc<Self>, cause: ShutdownCause) {
         if self.lifecycle().transition_to_shutting_down(cause) {
-            let node = ReportDownOnDrop(self.clone());
-            self.context.tasks.spawn_detached(async move { node.0.run_shutdown().await });
+            // Callers must not wait forever if the runtime ends before the task runs.
+            let node = DropGuard::new(self.clone(), |node| node.lifecycle().transition_to_down());
+            self.context.tasks.spawn_detached(async move { node.run_shutdown().await });
         }
         self.lifecycle().wait_until_down().await;
     }

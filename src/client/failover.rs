@@ -32,6 +32,7 @@ mod single_agents;
 
 use std::{
     future::Future,
+    mem::DropGuard,
     pin::Pin,
     sync::{
         Arc,
@@ -180,9 +181,14 @@ impl FailoverClient {
     /// See [`Client::close`](super::Client::close).
     pub(super) async fn close(self: &Arc<Self>, renewer: &Arc<Renewer>) {
         if !self.has_begun_close.swap(true, Ordering::AcqRel) {
+            // The client also counts as closed if the runtime ends before the task has run.
+            let closing = DropGuard::new(self.clone(), |client| {
+                client.closed.send_replace(true);
+            });
+            let renewer = renewer.clone();
+
             // In its own task, because the caller may drop this future.
-            let (closing, renewer) = (NotifyClosed(self.clone()), renewer.clone());
-            self.tasks.spawn_detached(async move { closing.0.shut_down(&renewer).await });
+            self.tasks.spawn_detached(async move { closing.shut_down(&renewer).await });
         }
         let mut closed = self.closed.subscribe();
         // Can't fail, because `self` has the sender.
@@ -211,15 +217,6 @@ impl FailoverClient {
 /// Whether the agent refused the client because it belongs to another cluster.
 fn is_from_other_cluster(error: &CallError) -> bool {
     matches!(error, CallError::NotSent { reason, .. } if reason.is_other_cluster() || reason.is_outdated_generation())
-}
-
-/// Reports when dropped that the client is closed. So this also happens if the runtime ends before the task has run.
-struct NotifyClosed(Arc<FailoverClient>);
-
-impl Drop for NotifyClosed {
-    fn drop(&mut self) {
-        self.0.closed.send_replace(true);
-    }
 }
 
 impl Requester for FailoverClient {

@@ -15,6 +15,7 @@
 use std::{
     convert::Infallible,
     io,
+    mem::DropGuard,
     net::{Ipv4Addr, Ipv6Addr, SocketAddr},
     sync::Arc,
     time::Duration,
@@ -169,7 +170,8 @@ impl HttpListener {
     pub async fn run(self) -> Infallible {
         let connections = Connections::new(HTTP_CONNECTIONS_MAX, IDLE_MIN);
         let spare_connections = Connections::new(open_files::spare_connections_max(), IDLE_MIN);
-        let tasks = StopOnDrop(Tasks::new());
+        // The connections end with the listener.
+        let tasks = DropGuard::new(Tasks::new(), |tasks| tasks.stop());
         loop {
             match self.listener.accept().await {
                 Ok((stream, remote)) => {
@@ -191,7 +193,7 @@ impl HttpListener {
                         _ => (self.router.clone(), self.permits_plaintext),
                     };
                     let security = self.security.clone();
-                    tasks.0.spawn(async move {
+                    tasks.spawn(async move {
                         let connection = Arc::new(connection);
                         let serving =
                             serve(&security, permits_plaintext, stream, router, connection.clone(), is_spare);
@@ -212,15 +214,6 @@ impl HttpListener {
 fn is_localhost(address: SocketAddr) -> bool {
     let ip = address.ip().to_canonical();
     ip == Ipv4Addr::LOCALHOST || ip == Ipv6Addr::LOCALHOST
-}
-
-/// Ends the connections with the listener.
-struct StopOnDrop(Tasks);
-
-impl Drop for StopOnDrop {
-    fn drop(&mut self) {
-        self.0.stop();
-    }
 }
 
 /// Serves a connection. If the caller has a certificate, it needs no token. The error is for the log.

@@ -6,7 +6,10 @@
 //! If there is no such waiter, the lease stays as it is, and the state machine closes this attempt. So a late copy of
 //! the request can't take the lease away. Then the holder renews the lease once, and can use it again.
 
-use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
+use std::{
+    mem::DropGuard,
+    sync::atomic::{AtomicBool, AtomicI32, Ordering},
+};
 
 use super::{
     Lease, LeaseState, RELEASE_TIMEOUT,
@@ -38,15 +41,6 @@ pub struct Transferred {
 struct BeforeTransfer {
     node: NodeId,
     policy: RenewalPolicy,
-}
-
-/// Warns if a transfer fails or is cancelled, and so leaves a watchdog armed.
-struct WarnOnDrop<'a>(&'a LeaseState);
-
-impl Drop for WarnOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.warn_of_watchdog();
-    }
 }
 
 impl Lease {
@@ -148,7 +142,8 @@ impl Lease {
         to: TransferTo,
         before: BeforeTransfer,
     ) -> Result<Transferred, TransferError> {
-        let _warning = WarnOnDrop(&self.state);
+        // A transfer that fails or is cancelled leaves the watchdog armed.
+        let _warning = DropGuard::new(&self.state, |state| state.warn_of_watchdog());
         // The first poll only ends the lease, as without a watchdog. The Python package makes that poll on a thread of the program.
         runtime::yield_now().await;
 

@@ -90,20 +90,25 @@
 
 mod error;
 mod per_host;
-#[cfg(any(target_os = "linux", target_vendor = "apple"))]
-#[path = "unix/mod.rs"]
-mod system;
-#[cfg(not(any(target_os = "linux", target_vendor = "apple")))]
-#[path = "unsupported.rs"]
-mod system;
+
+cfg_select! {
+    any(target_os = "linux", target_vendor = "apple") => {
+        #[path = "unix/mod.rs"]
+        mod system;
+
+        #[doc(hidden)]
+        pub use self::system::HostAgent;
+        #[cfg(feature = "test-support")]
+        pub(crate) use self::system::fuzz;
+    }
+    _ => {
+        #[path = "unsupported.rs"]
+        mod system;
+    }
+}
 
 use std::{path::PathBuf, time::Duration};
 
-#[cfg(any(target_os = "linux", target_vendor = "apple"))]
-#[doc(hidden)]
-pub use self::system::HostAgent;
-#[cfg(all(feature = "test-support", any(target_os = "linux", target_vendor = "apple")))]
-pub(crate) use self::system::fuzz;
 pub use self::{
     error::LocalError,
     per_host::{PerHost, PerHostError},

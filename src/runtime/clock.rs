@@ -92,65 +92,65 @@ pub(super) fn boot_time() -> Moment {
     from_timespec(rustix::time::clock_gettime(rustix::time::ClockId::Boottime))
 }
 
-#[cfg(any(target_os = "linux", target_os = "android"))]
-fn system_now() -> Moment {
-    use rustix::time::{ClockId, clock_gettime};
-    static SUSPENDED: SuspendedTime = SuspendedTime(AtomicI64::new(i64::MIN));
-    // In this order, so that the result is never later than the present; see `SuspendedTime`.
-    let boottime = from_timespec(clock_gettime(ClockId::Boottime));
-    let monotonic = from_timespec(clock_gettime(ClockId::Monotonic));
-    let suspended = SUSPENDED.update(boottime, monotonic);
-    let raw = from_timespec(clock_gettime(ClockId::MonotonicRaw));
-    Moment::from_nanos(raw.as_nanos().saturating_add_signed(suspended))
-}
+cfg_select! {
+    any(target_os = "linux", target_os = "android") => {
+        fn system_now() -> Moment {
+            use rustix::time::{ClockId, clock_gettime};
+            static SUSPENDED: SuspendedTime = SuspendedTime(AtomicI64::new(i64::MIN));
+            // In this order, so that the result is never later than the present; see `SuspendedTime`.
+            let boottime = from_timespec(clock_gettime(ClockId::Boottime));
+            let monotonic = from_timespec(clock_gettime(ClockId::Monotonic));
+            let suspended = SUSPENDED.update(boottime, monotonic);
+            let raw = from_timespec(clock_gettime(ClockId::MonotonicRaw));
+            Moment::from_nanos(raw.as_nanos().saturating_add_signed(suspended))
+        }
 
-/// The time for which the machine has been suspended: `CLOCK_BOOTTIME - CLOCK_MONOTONIC`, in nanoseconds.
-///
-/// The two clocks can't be read together. `CLOCK_BOOTTIME` is read first, so the difference is too small by the
-/// time between the readings, which is long if the thread was preempted. It is never too large, and the
-/// suspended time never shrinks. So the largest difference so far is the best one, and it never goes back.
-#[cfg(any(target_os = "linux", target_os = "android"))]
-struct SuspendedTime(AtomicI64);
+        /// The time for which the machine has been suspended: `CLOCK_BOOTTIME - CLOCK_MONOTONIC`, in nanoseconds.
+        ///
+        /// The two clocks can't be read together. `CLOCK_BOOTTIME` is read first, so the difference is too small by the
+        /// time between the readings, which is long if the thread was preempted. It is never too large, and the
+        /// suspended time never shrinks. So the largest difference so far is the best one, and it never goes back.
+        struct SuspendedTime(AtomicI64);
 
-#[cfg(any(target_os = "linux", target_os = "android"))]
-impl SuspendedTime {
-    /// Takes a reading of both clocks into account, and returns the suspended time.
-    fn update(&self, boottime: Moment, monotonic: Moment) -> i64 {
-        // Negative in some time namespaces, which have offsets of their own.
-        let difference = boottime.as_nanos().wrapping_sub(monotonic.as_nanos()).cast_signed();
-        // Usually nothing has changed. Then no thread writes, and they don't slow each other down.
-        let largest = self.0.load(Ordering::Relaxed);
-        if difference <= largest {
-            largest
-        } else {
-            self.0.fetch_max(difference, Ordering::Relaxed).max(difference)
+        impl SuspendedTime {
+            /// Takes a reading of both clocks into account, and returns the suspended time.
+            fn update(&self, boottime: Moment, monotonic: Moment) -> i64 {
+                // Negative in some time namespaces, which have offsets of their own.
+                let difference = boottime.as_nanos().wrapping_sub(monotonic.as_nanos()).cast_signed();
+                // Usually nothing has changed. Then no thread writes, and they don't slow each other down.
+                let largest = self.0.load(Ordering::Relaxed);
+                if difference <= largest {
+                    largest
+                } else {
+                    self.0.fetch_max(difference, Ordering::Relaxed).max(difference)
+                }
+            }
+        }
+
+        fn from_timespec(t: rustix::time::Timespec) -> Moment {
+            let seconds = u64::try_from(t.tv_sec).unwrap_or(0);
+            let nanos = u64::try_from(t.tv_nsec).unwrap_or(0);
+            Moment::from_nanos(seconds.saturating_mul(1_000_000_000).saturating_add(nanos))
         }
     }
-}
-
-#[cfg(target_vendor = "apple")]
-fn system_now() -> Moment {
-    use nix::{libc::CLOCK_MONOTONIC_RAW, time::ClockId};
-    // Every supported version of the system has this clock. A failure would look like a step back, which ends all leases.
-    ClockId::from_raw(CLOCK_MONOTONIC_RAW)
-        .now()
-        .map_or(Moment::ZERO, |now| Moment::ZERO + Duration::from(now))
-}
-
-#[cfg(any(target_os = "linux", target_os = "android"))]
-fn from_timespec(t: rustix::time::Timespec) -> Moment {
-    let seconds = u64::try_from(t.tv_sec).unwrap_or(0);
-    let nanos = u64::try_from(t.tv_nsec).unwrap_or(0);
-    Moment::from_nanos(seconds.saturating_mul(1_000_000_000).saturating_add(nanos))
-}
-
-#[cfg(not(any(target_os = "linux", target_os = "android", target_vendor = "apple")))]
-#[expect(clippy::disallowed_methods, reason = "the documented fallback")]
-fn system_now() -> Moment {
-    use std::{sync::OnceLock, time::Instant};
-    static ZERO: OnceLock<Instant> = OnceLock::new();
-    let zero = *ZERO.get_or_init(Instant::now);
-    Moment::ZERO + zero.elapsed()
+    target_vendor = "apple" => {
+        fn system_now() -> Moment {
+            use nix::{libc::CLOCK_MONOTONIC_RAW, time::ClockId};
+            // Every supported version of the system has this clock. A failure would look like a step back, which ends all leases.
+            ClockId::from_raw(CLOCK_MONOTONIC_RAW)
+                .now()
+                .map_or(Moment::ZERO, |now| Moment::ZERO + Duration::from(now))
+        }
+    }
+    _ => {
+        #[expect(clippy::disallowed_methods, reason = "the documented fallback")]
+        fn system_now() -> Moment {
+            use std::{sync::OnceLock, time::Instant};
+            static ZERO: OnceLock<Instant> = OnceLock::new();
+            let zero = *ZERO.get_or_init(Instant::now);
+            Moment::ZERO + zero.elapsed()
+        }
+    }
 }
 
 /// A clock for tests. It only moves when the test moves it.

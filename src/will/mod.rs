@@ -30,19 +30,22 @@ mod format;
 #[cfg(feature = "test-support")]
 #[path = "tests/fuzz.rs"]
 pub(crate) mod fuzz;
-#[cfg(target_os = "linux")]
-mod linux;
 #[cfg(feature = "chaos")]
 pub(crate) mod simulated;
-#[cfg(not(target_os = "linux"))]
-mod unsupported;
+
+cfg_select! {
+    target_os = "linux" => {
+        mod linux;
+        use self::linux as system;
+    }
+    _ => {
+        mod unsupported;
+        use self::unsupported as system;
+    }
+}
 
 use std::time::Duration;
 
-#[cfg(target_os = "linux")]
-use self::linux as system;
-#[cfg(not(target_os = "linux"))]
-use self::unsupported as system;
 use crate::types::{ClusterId, Diagnostic, LeaseId};
 
 /// Names another folder for the wills.

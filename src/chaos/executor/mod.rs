@@ -37,6 +37,7 @@ use std::{
     cell::{Cell, RefCell},
     collections::VecDeque,
     future::Future,
+    mem::DropGuard,
     pin::{Pin, pin},
     rc::Rc,
     sync::Arc,
@@ -411,7 +412,12 @@ impl Core {
         if std::mem::replace(&mut self.state.borrow_mut().running, true) {
             return Err(RunError::Nested);
         }
-        let _running = Running(self);
+        // A run can also end by a panic.
+        let _reset = DropGuard::new(&self.state, |state| {
+            let mut state = state.borrow_mut();
+            state.running = false;
+            state.current = HARNESS;
+        });
         let root_waker = TaskWaker::new(TaskId::ROOT, &self.woken);
         let waker = Waker::from(Arc::clone(&root_waker));
         self.woken.push(TaskId::ROOT);
@@ -559,15 +565,5 @@ impl Core {
         }
         woken.into_iter().for_each(Waker::wake);
         true
-    }
-}
-
-/// Resets the state when a run ends, also by a panic.
-struct Running<'a>(&'a Core);
-
-impl Drop for Running<'_> {
-    fn drop(&mut self) {
-        let mut state = self.0.state.borrow_mut();
-        (state.running, state.current) = (false, HARNESS);
     }
 }

@@ -1,6 +1,7 @@
 //! The part of an [`Acquisition`] that gets the cluster's first answer, through the [queue](crate::lease::command_queue).
 
 use std::{
+    mem::DropGuard,
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, Ordering},
@@ -63,15 +64,6 @@ pub(super) struct AcquireReply {
     pub(super) cancel: CancelOnDrop,
 }
 
-/// Ends the attempt when the caller's future is dropped. That cancels its lease id, if it has one.
-struct EndOnDrop<'a>(&'a Acquisition);
-
-impl Drop for EndOnDrop<'_> {
-    fn drop(&mut self) {
-        drop(self.0.take_progress());
-    }
-}
-
 impl Acquisition {
     /// Whether the request can be in a batch. That of a run can't, because each copy says how late it is.
     pub(in crate::lease) fn fits_batch(&self) -> bool {
@@ -132,7 +124,8 @@ impl Acquisition {
     /// replaced the one to which the lease id and its index belong.
     pub(super) async fn request_lease(self: &Arc<Self>) -> Result<Option<AcquireReply>, AcquireError> {
         let timeout = self.left_up_to(self.limit.answer, NO_TIMEOUT)?;
-        let _end = EndOnDrop(self);
+        // The attempt ends when the caller's future is dropped. That cancels its lease id, if it has one.
+        let _end = DropGuard::new(self, |acquisition| drop(acquisition.take_progress()));
         *lock(&self.requests.progress) = Progress::Waiting;
         let (reply, has_to_wait) = self.context.queue.push(Command::Acquire(self.clone()), timeout);
         let answer = match self.limit.answer {

@@ -1,6 +1,6 @@
 //! The task of a worker, from joining to leaving. It belongs to the agent or client.
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{mem::DropGuard, pin::pin, sync::Arc, time::Duration};
 
 use futures_util::future::{join, maybe_done};
 
@@ -24,9 +24,15 @@ enum LeaveReason {
 }
 
 pub(super) fn spawn(context: &Arc<WorkerContext>) {
-    let end = EndOnDrop(context.clone());
+    // The end is also reported if the task is dropped before it has run.
+    let end = DropGuard::new(context.clone(), |context| {
+        let detail = context.cluster.requester().stop_error().to_string();
+        context.inbox.close(Err(ShardError::Stopped { detail }));
+        context.state.send_replace(WorkerState::default());
+        context.ended.cancel();
+    });
     context.cluster.requester().spawn_abortable(Box::pin(async move {
-        run(&end.0).await;
+        run(&end).await;
         drop(end);
     }));
 }
@@ -72,16 +78,4 @@ async fn step_out(context: &WorkerContext, leases: &mut ShardLeases<'_>) {
     }));
     let _ = runtime::timeout(PRESENCE_HEAD_START, release.as_mut()).await;
     join(release, leases.give_back_all()).await;
-}
-
-/// Reports the end of the task, also if it is dropped before it has run.
-struct EndOnDrop(Arc<WorkerContext>);
-
-impl Drop for EndOnDrop {
-    fn drop(&mut self) {
-        let detail = self.0.cluster.requester().stop_error().to_string();
-        self.0.inbox.close(Err(ShardError::Stopped { detail }));
-        self.0.state.send_replace(WorkerState::default());
-        self.0.ended.cancel();
-    }
 }

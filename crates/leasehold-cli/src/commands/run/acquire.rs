@@ -1,6 +1,6 @@
 //! Connects, and acquires the lease.
 
-use std::{convert::identity, future::pending, sync::Arc, time::Duration};
+use std::{convert::identity, future::pending, mem::DropGuard, sync::Arc, time::Duration};
 
 use leasehold::{
     Client, Lease,
@@ -151,7 +151,7 @@ async fn send(
         return request.try_acquire().await;
     }
     // Also when this future is dropped.
-    let _clear = ClearQueueLine(reporter);
+    let _clear = DropGuard::new(reporter, Reporter::clear_queue_line);
     let outages = report_outages(client, |message| {
         reporter.clear_queue_line();
         reporter.outage(message);
@@ -173,12 +173,4 @@ fn explain(error: AcquireError, requested: &RequestedNames) -> CliError {
         return error;
     }
     CliError::with_exit_code(NOT_ACQUIRED, format!("can't acquire {requested}")).because(error)
-}
-
-struct ClearQueueLine<'a>(&'a Reporter);
-
-impl Drop for ClearQueueLine<'_> {
-    fn drop(&mut self) {
-        self.0.clear_queue_line();
-    }
 }

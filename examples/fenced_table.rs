@@ -220,7 +220,7 @@ async fn main() -> Result<()> {
     }
 
     // A program with the feature `aws` of object_store doesn't need this line.
-    #[allow(deprecated, reason = "ring lacks post-quantum algorithms, but its alternative needs CMake")]
+    #[allow(deprecated, reason = "ring lacks post-quantum algorithms, but aws-lc-rs is much larger")]
     rustls::crypto::ring::default_provider().install_default().map_err(|_| "rustls has a provider")?;
     let store: Store =
         Arc::new(AmazonS3Builder::from_env().with_allow_http(true).with_bucket_name(bucket).build()?);

@@ -173,7 +173,7 @@ const HTTP_FLOOD: [&str; 7] = [
 
 /// Opens connections again and again, and keeps each one until the agent closes it or a second has passed.
 async fn flood_http(address: SocketAddr, number: usize, request_count: Arc<AtomicU64>) {
-    for round in number.. {
+    for round in number..usize::MAX {
         let Ok(mut stream) = TcpStream::connect(address).await else { continue };
         let _ = stream.write_all(HTTP_FLOOD[round % HTTP_FLOOD.len()].as_bytes()).await;
         request_count.fetch_add(1, Ordering::Relaxed);

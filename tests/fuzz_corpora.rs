@@ -1,8 +1,6 @@
 //! Runs the fuzz targets with all inputs in `fuzz/corpus/`, and checks their results and their use of memory. This
 //! needs no fuzzer. `fuzz/README.md` describes the files.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 #[path = "../fuzz/src/memory_limits.rs"]
 mod memory_limits;
 

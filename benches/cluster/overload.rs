@@ -80,7 +80,7 @@ pub(crate) async fn pairs_per_second(
 }
 
 async fn run_pairs(client: Client, task: usize, pairs: Arc<AtomicU64>) {
-    for turn in 0_u64.. {
+    for turn in 0..u64::MAX {
         match client.acquire(&format!("bench/{}/{task}/{turn}", client.name())).await {
             Ok(lease) => {
                 let is_valid = lease.check().is_ok();

@@ -145,7 +145,7 @@ mod tests {
 
         async fn acquire(&self, _: &str) -> Result<()> {
             tokio::task::yield_now().await;
-            let left = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
+            let left = self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
             left.map(drop).map_err(|_| "no grant is left".into())
         }
 

@@ -12,7 +12,7 @@ use std::{
 };
 
 use super::{
-    Lease, LeaseState, RELEASE_TIMEOUT,
+    Lease, RELEASE_TIMEOUT,
     command_queue::{Command, Reply},
     release_rule::Trigger,
     renewer::{Origin, RenewalPolicy},

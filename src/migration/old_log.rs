@@ -82,7 +82,8 @@ pub(super) fn read_entries(tree: &TreeContent, head: &Head) -> Result<Vec<(u64, 
 }
 
 fn split_key(mut key: &[u8]) -> Option<(u64, u16)> {
-    Some((key.try_get_u64().ok()?, key.try_get_u16().ok()?)).filter(|_| key.is_empty())
+    let parts = (key.try_get_u64().ok()?, key.try_get_u16().ok()?);
+    key.is_empty().then_some(parts)
 }
 
 fn split_value<'a>(first_index: u64, key: &[u8], mut value: &'a [u8]) -> Option<(RecordHeader, &'a [u8])> {

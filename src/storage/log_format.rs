@@ -158,7 +158,8 @@ pub(super) fn decode_group(salt: u64, number: u64, bytes: &Bytes) -> Option<(Byt
 
 /// Whether a group of this file begins in `bytes`, which start at a multiple of 8 bytes in the file.
 pub(super) fn has_group(salt: u64, bytes: &[u8]) -> bool {
-    bytes.chunks_exact(ALIGNMENT).any(|bytes| bytes == salt.to_le_bytes())
+    let (words, _) = bytes.as_chunks::<ALIGNMENT>();
+    words.contains(&salt.to_le_bytes())
 }
 
 fn group_checksum(header: &[u8], changes: &[u8]) -> u32 {

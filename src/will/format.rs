@@ -60,7 +60,7 @@ pub(super) fn decode(bytes: &[u8], file: FileId) -> Option<Contents> {
     }
 
     // A full disk may have cut the last slot.
-    let slots = slots.chunks_exact(SLOT_BYTES).enumerate();
+    let slots = slots.as_chunks::<SLOT_BYTES>().0.iter().enumerate();
     let entries = slots.filter_map(|(slot, bytes)| Some((slot, decode_entry(bytes)?))).collect();
     Some(Contents { is_noticed: header[NOTICED_OFFSET] != 0, entries })
 }

@@ -56,8 +56,6 @@
 //! runs all tests, with optimisation and many seeds. To run one test for long: `LEASEHOLD_SEEDS=0..10000
 //! cargo test --profile soak --test chaos all_rules_hold -- --nocapture`.
 
-#![expect(clippy::unwrap_used, reason = "helpers of tests fail as loudly as tests")]
-
 use std::time::Duration;
 
 mod aimed_faults;

@@ -176,7 +176,6 @@ fn run_writers(cluster: SimBuilder, shape: Shape, way: Way, bug: Option<Bug>) ->
 }
 
 /// Asserts for each program that five of 20 seeds fail.
-#[expect(clippy::print_stdout, reason = "the seeds show how much margin there is")]
 fn assert_are_found<T: Copy + Debug>(programs: &[T], run: impl Fn(u64, T) -> Result<(), String>) {
     let needed = 5;
     let is_missed = |program: &&T| {

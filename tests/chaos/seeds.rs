@@ -32,7 +32,6 @@ pub(crate) fn variants<T, const N: usize>(all: [T; N]) -> impl Iterator<Item = T
 
 /// Runs the seeds on every core, since one simulation takes one. Prints each failure when it happens, and panics in the
 /// end.
-#[expect(clippy::print_stdout, reason = "a failure is printed before the other seeds have run")]
 pub(crate) fn run_seeds(seeds: Range<u64>, run: impl Fn(u64) -> Result<(), String> + Sync) {
     let next = AtomicU64::new(seeds.start);
     let failed = Mutex::new(Vec::new());

@@ -111,7 +111,7 @@ fn kind(error: &ObjectError) -> &'static str {
 // The second thread notices closed connections while the first one waits for input.
 #[tokio::main(worker_threads = 1)]
 async fn main() -> Result<()> {
-    #[allow(deprecated, reason = "ring lacks post-quantum algorithms, but its alternative needs CMake")]
+    #[allow(deprecated, reason = "ring lacks post-quantum algorithms, but aws-lc-rs is much larger")]
     rustls::crypto::ring::default_provider().install_default().map_err(|_| "rustls has a provider")?;
     let mut driver = Driver::default();
     for line in io::stdin().lines() {

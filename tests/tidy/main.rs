@@ -11,8 +11,6 @@
 //! | `versions.rs` | all workspaces use the same versions, and pinned ones are exact |
 //! | `source_files.rs` | reads the source files |
 
-#![expect(clippy::unwrap_used, reason = "helpers of tests fail as loudly as tests")]
-
 mod alerts;
 mod banned_words;
 mod code_style;

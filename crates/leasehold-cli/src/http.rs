@@ -87,7 +87,7 @@ fn reserve(address: &str) -> Option<TcpListener> {
 impl Http {
     /// Answers requests until the future is dropped.
     pub(crate) async fn run(self) -> Infallible {
-        let Some((listener, metrics)) = self.0 else { return std::future::pending().await };
+        let Some((listener, metrics)) = self.0 else { std::future::pending().await };
         let upkeep = async {
             loop {
                 runtime::sleep(UPKEEP_INTERVAL).await;

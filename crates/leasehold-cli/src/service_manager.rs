@@ -28,7 +28,7 @@ pub(crate) fn notify_started() {
 
 /// Keeps the text in `systemctl status` true, until the future is dropped.
 pub(crate) async fn report_status(agent: &Agent) -> Infallible {
-    let Some(socket) = socket_name() else { return std::future::pending().await };
+    let Some(socket) = socket_name() else { std::future::pending().await };
 
     let mut reported = WAITING;
     loop {

@@ -61,7 +61,7 @@ impl ReadyConnections {
         leader_silence: impl Fn() -> Duration,
     ) -> Infallible {
         let first_pause = match self {
-            Self::OfVoter { other_voters } if other_voters.is_empty() => return pending().await,
+            Self::OfVoter { other_voters } if other_voters.is_empty() => pending().await,
             Self::OfVoter { .. } => VOTER_DELAY,
             // Hundreds of learners hear of a new leader at the same moment.
             Self::OfLearner { .. } => runtime::random_between(Duration::ZERO, PING_INTERVAL),

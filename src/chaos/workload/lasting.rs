@@ -97,7 +97,7 @@ impl<'a> Program<'a> {
     }
 
     async fn take_free_names(&self) {
-        for number in 0.. {
+        for number in 0..u64::MAX {
             let name = self.name("free", number);
             // The first one is asked for twice if the cluster refuses the long ttl.
             let allowance = if number == 0 { 3 * S } else { Duration::ZERO };
@@ -107,7 +107,7 @@ impl<'a> Program<'a> {
     }
 
     async fn succeed_dead_holders(&self) {
-        for number in 0.. {
+        for number in 0..u64::MAX {
             self.sim.sleep(S).await;
             let name = self.name("dead", number);
             let Ok(mut watch) = self.cluster.watch(&name).await else { continue };

@@ -39,7 +39,7 @@ async fn flood(sim: &Sim, agent: usize, number: usize) {
 
 async fn acquire_for_ever(sim: Sim, client: Client, task: usize, is_impatient: bool) {
     let pairs = async {
-        for round in 0_u64.. {
+        for round in 0..u64::MAX {
             let request = client.lease(&format!("{}/{task}/{round}", client.name()));
             match if is_impatient { request.wait_at_most(5 * S) } else { request }.acquire().await {
                 Ok(lease) => drop(lease.release().await),

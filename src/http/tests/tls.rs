@@ -1,6 +1,6 @@
 //! On addresses that other machines can reach, the port has TLS, and a certificate or a token decides what a caller may do.
 
-#![allow(deprecated, reason = "ring lacks post-quantum algorithms, but its alternative needs CMake")]
+#![allow(deprecated, reason = "ring lacks post-quantum algorithms, but aws-lc-rs is much larger")]
 
 use std::{net::SocketAddr, time::Duration};
 

@@ -58,7 +58,9 @@ fn divide(
     let mut loads = Loads { reports, counts: vec![0; reports.len()] };
     let mut owners = vec![None; count];
     for (shard, worker) in assign(count, reports.len(), places).into_iter().enumerate() {
-        owners[shard] = Some(worker).filter(|_| !is_failed[shard]);
+        if !is_failed[shard] {
+            owners[shard] = Some(worker);
+        }
         loads.counts[worker] += usize::from(!is_failed[shard] || !loads.accepts(worker, shard));
     }
     choose_substitutes(&mut owners, loads, on_failed);

@@ -32,7 +32,7 @@ use crate::{
 /// The cryptography of TLS with the servers of other systems, which may demand any key exchange.
 #[allow(
     deprecated,
-    reason = "rustls 0.23.48 deprecates ring, which lacks post-quantum algorithms; the alternative needs CMake"
+    reason = "rustls 0.23.48 deprecates ring, which lacks post-quantum algorithms; aws-lc-rs is much larger"
 )]
 pub(crate) fn crypto_provider() -> CryptoProvider {
     let mut provider = rustls::crypto::ring::default_provider();

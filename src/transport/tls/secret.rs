@@ -67,8 +67,8 @@ impl Secret {
         let mut bits = SecretBits::default();
         // The system comes first, because the generator of a thread repeats itself in a forked process.
         if super::crypto_provider().secure_random.fill(&mut bits).is_err() {
-            for half in bits.chunks_exact_mut(16) {
-                half.copy_from_slice(&runtime::random_u128().to_le_bytes());
+            for half in bits.as_chunks_mut::<16>().0 {
+                *half = runtime::random_u128().to_le_bytes();
             }
         }
         Self::new(None, Arc::new([bits]))

@@ -2,8 +2,6 @@
 //!
 //! With `--nocapture`, each test prints its counts.
 
-#![expect(clippy::print_stdout, reason = "the manual has these counts")]
-
 use std::time::Duration;
 
 use leasehold::chaos::NemesisOp;

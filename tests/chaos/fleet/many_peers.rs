@@ -176,7 +176,6 @@ impl Crowd {
         exceeded
     }
 
-    #[expect(clippy::print_stdout, reason = "the table shows which calls have grown")]
     fn print(&self, phase: Phase, seconds: usize, all: &Traffic, by_kind: &BTreeMap<&str, Traffic>) {
         let Self { size, source, storage, .. } = self;
         let mean = |total: usize| total as f64 / *size as f64;

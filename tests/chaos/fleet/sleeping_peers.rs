@@ -67,7 +67,7 @@ async fn wake(fleet: &Fleet, peer: usize) {
 async fn use_leases_at(fleet: &Fleet, peer: usize) {
     let agent = fleet.ready(peer).await;
     let kept = fleet.observe(agent.acquire("kept").await.unwrap());
-    for number in 0_u64.. {
+    for number in 0..u64::MAX {
         let name = format!("free/{number}");
         fleet.observe(
             fleet.within(GRANTED_WITHIN, "the grant of a free name", agent.acquire(&name)).await.unwrap(),

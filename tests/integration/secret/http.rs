@@ -1,6 +1,6 @@
 //! The HTTP port of an agent with a secret: for probes, port-forwards, browsers and programs.
 
-#![allow(deprecated, reason = "ring lacks post-quantum algorithms, but its alternative needs CMake")]
+#![allow(deprecated, reason = "ring lacks post-quantum algorithms, but aws-lc-rs is much larger")]
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 

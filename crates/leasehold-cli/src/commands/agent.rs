@@ -130,7 +130,8 @@ async fn run(agent: &Agent, signals: &mut Signals) -> Result<(), CliError> {
         // A script that has read this line finds the earlier ones in the log, such as the address for HTTP.
         standard_error::flush();
         if let Err(error) = output::print_line(&ready) {
-            error.print();
+            // The agent goes on, so there is no exit code.
+            let _ = error.print();
         }
     });
 

@@ -109,7 +109,6 @@ pub(super) fn two_founders_are_away(seed: u64) -> History {
     )
 }
 
-#[expect(clippy::print_stdout, reason = "the log of a long check says how much it has covered")]
 fn check_every_history(source: Source, layouts: &[Layout]) {
     // A prime, so that the sample has both endings and all kinds of events.
     let stride = if effort() == Effort::Deep { 53 } else { 1 };

@@ -22,7 +22,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 impl Session {
     pub(super) async fn serve_hooks(self: &Arc<Self>) -> Infallible {
-        let Some(recorder) = &self.recorder else { return std::future::pending().await };
+        let Some(recorder) = &self.recorder else { std::future::pending().await };
         let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         loop {
             let permit = connections.clone().acquire_owned().await;

@@ -47,7 +47,7 @@ pub(super) async fn report_queue(
             watched = report.name.clone();
             reported = Some(report);
             if !reporter.shows_changes() {
-                return pending().await;
+                pending::<!>().await;
             }
             if is_other_name {
                 // Query again, because the name may have changed before this watch.

@@ -84,16 +84,6 @@ pub use crate::{
     types::Token,
 };
 
-// The documents of 0.1.8 show these paths.
-#[doc(hidden)]
-pub use crate::{
-    error::AccessError,
-    migration::{Migration, migrate},
-    transport::InProcessNetwork,
-    types::look_alike,
-    write_lease::{LocalLease, RaftLease, StoreLease, WriteLease, WriteLeaseProvider, access::Access},
-};
-
 #[cfg(feature = "object_store-0_14")]
 #[doc(inline)]
 pub use crate::interface::groups::object_store_0_14;

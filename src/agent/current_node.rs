@@ -20,7 +20,7 @@ use crate::{
     config::Timing,
     error::StartError,
     lease::{Answer, Requester, UsualAnswers},
-    rpc::{Cause, Request, RequestError, StatusReport, words::STILL_STARTING},
+    rpc::{Cause, Detail, Request, RequestError, StatusReport},
     runtime::{self, BoxFuture, Tasks, clock::Clock, lock, watch},
     types::{AgentName, ClusterId, NodeId},
 };
@@ -166,7 +166,7 @@ impl CurrentNode {
             }
             Err(runtime::TimedOut) if self.settings.discovery().is_some() => {
                 let wait = self.start().progress.description();
-                Err(RequestError::Unavailable(Cause::Starting.with(format!("{STILL_STARTING}{wait}"))))
+                Err(RequestError::Unavailable(Detail::still_starting(wait)))
             }
             Err(runtime::TimedOut) => Err(RequestError::Unavailable(Cause::Starting.with(STARTING))),
         }

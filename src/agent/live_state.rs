@@ -5,14 +5,13 @@ use std::sync::{Arc, Mutex, Weak, atomic::AtomicBool};
 use super::{
     fleet::{discovery::Resolver, first_token::SeenToken, older_leases::OlderLeaseWait},
     forming::{belonging::reasons::Hindrance, shared::SharedBelonging},
-    membership::{departure_kind::Departure, former_limit::FormerLimit},
+    membership::departure_kind::Departure,
     node::Node,
     settings::{AgentSettings, StartMode},
 };
 use crate::{
     admission::Admission,
     codec,
-    config::Timing,
     lease::Renewer,
     raft::Member,
     rpc::MemberProfile,
@@ -32,7 +31,6 @@ pub(crate) struct LiveState {
     pub(super) belonging: SharedBelonging,
     /// Whether the agent wants no vote for now, because its process may be killed soon.
     pub(super) is_standby: AtomicBool,
-    pub(super) former_limit: FormerLimit,
     pub(super) renewer: Arc<Renewer>,
     pub(super) older_leases: OlderLeaseWait,
     pub(super) seen_token: Arc<SeenToken>,
@@ -77,11 +75,6 @@ impl LiveState {
             }
             _ => None,
         }
-    }
-
-    /// The timing that this agent tells others.
-    pub(super) fn timing(&self) -> Timing {
-        self.former_limit.apply_to(self.settings.timing)
     }
 
     pub(super) fn profile(&self) -> MemberProfile {

@@ -97,7 +97,7 @@ impl StatusReporter {
             memory_used,
             memory_budget,
             durable: self.settings.backends.is_durable(),
-            timing: self.live.timing(),
+            timing: self.live.settings.timing,
             stopped: self.lifecycle.stop_reason(),
             format_version,
             has_quorum,

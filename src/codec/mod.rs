@@ -23,7 +23,7 @@ use self::bounded::Bounded;
 #[cfg(feature = "test-support")]
 pub(crate) use self::version::FORMAT_VERSION;
 pub(crate) use self::version::{
-    OLDEST_FORMAT_VERSION, OutdatedProgram, Since, is_retired, is_supported, newest_version, present_version,
+    OLDEST_FORMAT_VERSION, OutdatedProgram, Since, is_retired, is_supported, newest_version,
 };
 use crate::types::{Diagnose, Diagnostic, limits::DECODED_BYTES_MAX, text};
 

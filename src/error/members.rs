@@ -2,7 +2,7 @@
 
 use super::lease::describe_stop;
 use crate::{
-    rpc::{Cause, Detail, RequestError, words::LEASES_ARE_RELEASED},
+    rpc::{Cause, Detail, RequestError},
     types::{Diagnose, Diagnostic, text},
 };
 
@@ -60,9 +60,9 @@ impl Diagnose for MemberError {
 impl MemberError {
     /// The failure of a leave that has ended leases. It becomes [`Partial`](Self::Partial).
     pub(crate) fn after_releases(failure: RequestError) -> RequestError {
-        RequestError::Unknown(
-            Cause::LeasesReleased.with(Diagnostic::new(failure).detail(LEASES_ARE_RELEASED)),
-        )
+        RequestError::Unknown(Cause::LeasesReleased.with(
+            Diagnostic::new(failure).detail("the agent has given up its leases, and goes on without them"),
+        ))
     }
 
     /// Whether trying again can help, because the cause may pass by itself.

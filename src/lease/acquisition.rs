@@ -50,7 +50,7 @@ use super::{
 };
 use crate::{
     error::AcquireError,
-    rpc::{Cause, Detail, RequestError, words::UNTIL_OLDER_LEASES_END},
+    rpc::{Cause, Detail, RequestError},
     runtime::{self, BoxFuture, Either, lock},
     types::{Moment, Name},
 };
@@ -211,7 +211,8 @@ impl Acquisition {
             NoGrant::NotBootstrapped => {
                 runtime::sleep(NOT_YET_PAUSE).await;
                 if self.is_wait_over() {
-                    let detail = format!("this cluster is new, and grants nothing {UNTIL_OLDER_LEASES_END}");
+                    let detail =
+                        "this cluster is new, and grants nothing until the leases of an older one have ended";
                     return Err(self.error_of(RequestError::Unavailable(Cause::OlderLeases.with(detail))));
                 }
                 Ok(Attempt::Retry)

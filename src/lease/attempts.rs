@@ -17,11 +17,14 @@ use std::{future::poll_fn, pin::pin, task::Poll, time::Duration};
 
 use super::requester::Answer;
 use crate::{
-    rpc::{Cause, Detail, Request, RequestError, Response, words::CHECK_THE_MAJORITY},
+    rpc::{Cause, Detail, Request, RequestError, Response},
     runtime::{self, BoxFuture, Either},
     state_machine::Acquire,
     types::{Deadline, Diagnostic, Moment, backoff, floor_ms, round_to_ms, text, user},
 };
+
+/// The usual remedy of [`Cause::NoMajority`].
+const CHECK_THE_MAJORITY: &str = "check that a majority of the agents is running and connected";
 
 /// The pause before the next attempt: a random time between these two, so that callers don't retry at the same time.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(40));

@@ -185,11 +185,6 @@ impl Consensus {
         membership.voter_ids().filter(is_durable).count() > membership.voter_ids().count() / 2
     }
 
-    /// The newest format version that all members know. The lease table of a new cluster gets it a moment later.
-    pub(crate) fn common_version(&self) -> u8 {
-        super::types::common_version(self.metrics.borrow_watched().membership_config.membership())
-    }
-
     /// The replication to each other member, and this node's own last log index. The map is empty on a follower.
     pub(crate) fn replication(&self) -> (BTreeMap<NodeId, Replication>, u64) {
         let metrics = self.metrics.borrow_watched();

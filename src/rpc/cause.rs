@@ -2,8 +2,10 @@
 
 use std::{fmt, ops::Deref};
 
-use super::{code, words};
+use super::code;
 use crate::transport::{CallError, NotSentReason, error::RejectionCode};
+
+const STILL_STARTING: &str = "this agent is still starting: ";
 
 /// Why a call failed: a text for people, and a [`Cause`] for programs. It dereferences to the text, which any release may reword.
 ///
@@ -100,9 +102,17 @@ impl Detail {
         Cause::AlreadyStopped.with(format_args!("{reason}; the call had no effect"))
     }
 
+    /// The agent is still starting, and waits for this.
+    pub(crate) fn still_starting(wait: impl fmt::Display) -> Self {
+        Cause::Starting.with(format_args!("{STILL_STARTING}{wait}"))
+    }
+
     /// What the agent waits for, if it is still starting.
     pub(crate) fn waiting_for(&self) -> Option<&str> {
-        (self.cause == Cause::Starting).then(|| words::after_still_starting(&self.text).unwrap_or(&self.text))
+        if self.cause != Cause::Starting {
+            return None;
+        }
+        Some(self.text.split_once(STILL_STARTING).map_or(&self.text, |(_, wait)| wait))
     }
 }
 
@@ -138,7 +148,7 @@ impl fmt::Display for Detail {
 pub(super) mod with_cause {
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-    use super::{Cause, Detail, words};
+    use super::{Cause, Detail};
     use crate::{codec::Since, state_machine::BATCHES_VERSION};
 
     #[derive(Serialize, Deserialize)]
@@ -151,7 +161,7 @@ pub(super) mod with_cause {
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Detail, D::Error> {
         let Sent(text, number) = Sent::deserialize(deserializer)?;
         let known = Cause::ON_THE_WIRE.into_iter().find(|cause| *cause as u8 == number);
-        Ok(Detail { cause: known.unwrap_or_else(|| words::unsent_cause(&text)), text })
+        Ok(Detail { cause: known.unwrap_or(Cause::Other), text })
     }
 }
 

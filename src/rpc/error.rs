@@ -90,12 +90,9 @@ mod tests {
     use super::*;
     use crate::{
         codec::{self, FORMAT_VERSION},
-        rpc::{code, words::STILL_STARTING},
+        rpc::code,
         testing::golden,
-        transport::{
-            NotSentReason, RequestRefusal,
-            error::{BUSY, RejectionCode},
-        },
+        transport::{NotSentReason, RequestRefusal, error::RejectionCode},
     };
 
     fn sent_in(version: u8, error: &RequestError) -> RequestError {
@@ -103,40 +100,37 @@ mod tests {
     }
 
     #[test]
-    fn failed_call_has_its_cause_and_the_words_that_release_0_1_8_looks_for() {
+    fn failed_call_keeps_its_cause_on_the_wire() {
         let rejected = |code| NotSentReason::Rejected { code, text: String::new() };
-        for (reason, cause, words) in [
-            (
-                NotSentReason::Busy,
-                Cause::Overloaded,
-                "the agent is overloaded: it is working on too many requests",
-            ),
-            (rejected(RejectionCode::TooManyConnections), Cause::TooManyConnections, "too many connections"),
-            (rejected(RejectionCode::Cluster), Cause::Rejected, "the agent there rejected the connection"),
-            (NotSentReason::Tls { detail: String::new() }, Cause::Certificate, "no TLS connection: "),
-            (NotSentReason::ShutDown, Cause::Other, ""),
+        for (reason, cause) in [
+            (NotSentReason::Busy, Cause::Overloaded),
+            (rejected(RejectionCode::TooManyConnections), Cause::TooManyConnections),
+            (rejected(RejectionCode::Cluster), Cause::Rejected),
+            (NotSentReason::Tls { detail: String::new() }, Cause::Certificate),
+            (NotSentReason::ShutDown, Cause::Other),
         ] {
             let error = RequestError::from(&CallError::NotSent { address: "a:1".to_owned(), reason });
-            assert!(error.cause() == cause && error.to_string().contains(words), "{error:?}");
-            assert_eq!(sent_in(5, &error), error);
+            assert_eq!(error.cause(), cause);
+            assert_eq!(sent_in(FORMAT_VERSION, &error), error);
         }
     }
 
     #[test]
-    fn starting_agent_is_known_by_its_code_and_only_from_release_0_1_8_by_its_words() {
-        let refusal = RequestRefusal::new(code::NOT_SERVING, "not yet");
-        let reworded = RequestError::from(&CallError::Refused { address: "a:1".to_owned(), refusal });
-        assert_eq!(sent_in(FORMAT_VERSION, &reworded).cause(), Cause::Starting);
+    fn starting_agent_is_known_by_its_code_and_not_by_its_words() {
+        let text = Detail::still_starting("a leader").to_string();
+        let refusal = RequestRefusal::new(code::NOT_SERVING, text.clone());
+        let refused = RequestError::from(&CallError::Refused { address: "a:1".to_owned(), refusal });
+        assert_eq!(Detail::from(sent_in(FORMAT_VERSION, &refused)).waiting_for(), Some("a leader"));
 
-        let only_words = RequestError::Unavailable(format!("a:1: {STILL_STARTING}no founder").into());
-        assert_eq!(Detail::from(sent_in(5, &only_words)).waiting_for(), Some("no founder"));
+        let only_words = RequestError::Unavailable(text.into());
         assert_eq!(Detail::from(sent_in(FORMAT_VERSION, &only_words)).waiting_for(), None);
     }
 
     #[test]
     fn text_decides_no_overload() {
-        assert!(!sent_in(5, &RequestError::Unavailable(BUSY.into())).is_overload());
-        assert!(sent_in(5, &RequestError::Unavailable(Cause::Overloaded.with("other words"))).is_overload());
+        let is_overload = |detail| sent_in(FORMAT_VERSION, &RequestError::Unavailable(detail)).is_overload();
+        assert!(!is_overload(NotSentReason::Busy.to_string().into()));
+        assert!(is_overload(Cause::Overloaded.with("other words")));
     }
 
     #[test]

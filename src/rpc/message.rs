@@ -160,8 +160,7 @@ pub(crate) enum Request {
     Remove { node: NodeId },
     /// Only keeps its position. Agents call [`CHECK_DIRECTORY`](super::CHECK_DIRECTORY).
     CheckDirectory(DirectoryState),
-    /// Expires leases and waiters now, because the process that had them has ended. An agent of release 0.1.8 needs the role
-    /// `member` for it, and answers before they have ended.
+    /// Expires leases and waiters now, because the process that had them has ended.
     ExpireNow {
         /// At most [`RENEW_MAX`](crate::types::limits::RENEW_MAX).
         leases: Vec<LeaseId>,

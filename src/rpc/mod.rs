@@ -16,7 +16,6 @@ mod status;
 #[cfg(test)]
 mod tests;
 mod watch_event;
-pub(crate) mod words;
 
 pub(crate) use self::{
     call::{Call, JoinReply, Page, Responses, first_page},

@@ -128,7 +128,6 @@ pub(crate) use self::{
     outcome::{CommandError, FinalState, Outcome},
     queries::{ExpiryTarget, LeaseIdState},
     queue::Waiter,
-    runs::EXACT_RUNS_VERSION,
     sets::SETS_VERSION,
     snapshot::TableSnapshot,
 };

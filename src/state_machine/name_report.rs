@@ -60,7 +60,7 @@ pub struct HolderInfo {
     /// usual renewals has missed one. For display only: the holder stops earlier, and a new leader starts to count again.
     ///
     /// Only [`inspect`](crate::ClusterHandle::inspect) and [`leases`](crate::ClusterHandle::leases) ask the leader for it. It is also
-    /// `None` if the leader didn't answer, and from an agent of release 0.1.8. `==` ignores it.
+    /// `None` if the leader didn't answer. `==` ignores it.
     #[serde(with = "Since::<DIAGNOSIS_VERSION>")]
     pub expires_in: Option<Duration>,
 }

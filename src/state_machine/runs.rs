@@ -74,7 +74,7 @@ use crate::{
 pub(super) const TICKS_VERSION: u8 = 4;
 
 /// The format version from which a job can refuse a cluster in memory, and can repeat a grant that it never saw.
-pub(crate) const EXACT_RUNS_VERSION: u8 = 6;
+pub(super) const EXACT_RUNS_VERSION: u8 = 6;
 
 /// The bytes that a run counts: more than it takes, also with the longest names.
 pub(super) const RUN_MEMORY: u64 = 1_024 + (NAME_BYTES_MAX + AGENT_NAME_BYTES_MAX) as u64;

@@ -9,13 +9,6 @@ use crate::types::{
     set_by, setting, text, user,
 };
 
-/// Release 0.1.8 searches the texts of errors for these words, so they must stay (`rpc/words.rs`).
-pub(crate) const BUSY: &str = "the agent is overloaded: it is working on too many requests";
-/// The same.
-const TOO_MANY_CONNECTIONS: &str = "too many connections";
-/// The same.
-const REJECTED: &str = "the agent there rejected the connection";
-
 /// A handler's refusal of a request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("refused the request: {text}")]
@@ -146,7 +139,7 @@ pub(crate) enum NotSentReason {
     #[error("no TLS connection: {detail}")]
     Tls { detail: String },
     /// The peer rejected the connection in the handshake.
-    #[error("{REJECTED} ({code}): {text}")]
+    #[error("the agent there rejected the connection ({code}): {text}")]
     Rejected { code: RejectionCode, text: String },
     /// The agent at the address belongs to another cluster, or to another generation of this cluster.
     #[error("{}", describe_cluster_mismatch(("the agent there", *theirs), ("this agent", *ours)))]
@@ -168,7 +161,7 @@ pub(crate) enum NotSentReason {
     TooManyInFlight { within: Duration },
     /// The peer is working on too many requests and did not run this one.
     #[error(
-        "{BUSY}; send fewer at a time, or allow more time; if its processor is idle, check the majority and its disks, and the quotas `requests_per_peer`, `requests` and `large_request_bytes`"
+        "the agent is overloaded: it is working on too many requests; send fewer at a time, or allow more time; if its processor is idle, check the majority and its disks, and the quotas `requests_per_peer`, `requests` and `large_request_bytes`"
     )]
     Busy,
     /// This transport is shut down.
@@ -326,7 +319,7 @@ impl std::fmt::Display for RejectionCode {
             Self::Version => "format version",
             Self::Cluster => "wrong cluster",
             Self::NotAdmitted => "not admitted",
-            Self::TooManyConnections => TOO_MANY_CONNECTIONS,
+            Self::TooManyConnections => "too many connections",
             Self::Malformed => "malformed hello",
             Self::OutdatedGeneration => "older generation of the cluster",
             Self::Tls => "TLS",

@@ -26,7 +26,7 @@ pub(crate) use self::permissions::is_same_secret;
 pub(crate) use self::{
     cluster_name::ClusterName,
     delays::{Deadline, DelayEstimate, backoff},
-    diagnostic::{find_words, set_by, setting, text, user},
+    diagnostic::{set_by, setting, text, user},
     name_set::{NameSet, SetMember, is_below, roots_above},
     permissions::{LeaseScope, LeaseUse, Rights},
     sorting::{map_of, sort_by_key},

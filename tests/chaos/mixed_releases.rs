@@ -53,9 +53,9 @@ fn all_rules_hold_while_agents_are_upgraded_and_go_back() {
     assert!(accepted.into_inner() > 0, "no cluster has used the new version");
 }
 
-/// The format versions of release 0.1.8 and of this one.
-pub(crate) const RELEASED_VERSION: u8 = 5;
-pub(crate) const PRESENT_VERSION: u8 = 6;
+/// The format versions of release 0.2.0 and of this one.
+pub(crate) const RELEASED_VERSION: u8 = 6;
+pub(crate) const PRESENT_VERSION: u8 = 7;
 
 /// Ends all three agents, and starts the first `count` as a release with this format version.
 pub(crate) async fn start_anew(sim: &Sim, count: usize, version: u8) {
@@ -126,7 +126,8 @@ fn sets_are_refused_until_the_last_member_of_old_data_has_returned() {
 #[test]
 fn agents_of_two_releases_understand_each_other_through_a_relay_of_either() {
     // Of the leader, of the follower whose link to it is cut, and of the relay.
-    for versions in variants([[6, 5, 6], [5, 6, 6], [6, 6, 5]]) {
+    let [old, new] = [RELEASED_VERSION, PRESENT_VERSION];
+    for versions in variants([[new, old, new], [old, new, new], [new, new, old]]) {
         let script = async |sim: Sim| {
             for (agent, version) in versions.into_iter().enumerate() {
                 sim.set_format_version(agent, version);

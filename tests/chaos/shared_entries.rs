@@ -6,7 +6,11 @@ use leasehold::{
     chaos::{InjectedBug, NemesisOp, Sim, TraceEvent, check},
 };
 
-use crate::{S, cluster::find_leader, mixed_releases};
+use crate::{
+    S,
+    cluster::find_leader,
+    mixed_releases::{self, PRESENT_VERSION},
+};
 
 const COMMANDS: usize = 40;
 
@@ -85,7 +89,9 @@ fn each_command_has_its_own_entry_until_the_last_member_of_old_data_has_returned
     let script = async |sim: Sim| {
         // Each agent leads or forwards. A program with format 4 could not read the log after an entry of format 5.
         for (round, (count, version, used)) in
-            [(3, 4, 4), (2, 6, 4), (3, 4, 4), (3, 6, 6)].into_iter().enumerate()
+            [(3, 4, 4), (2, PRESENT_VERSION, 4), (3, 4, 4), (3, PRESENT_VERSION, PRESENT_VERSION)]
+                .into_iter()
+                .enumerate()
         {
             mixed_releases::start_anew(&sim, count, version).await;
             for asked in 0..count {

@@ -7,7 +7,7 @@ use std::{
 };
 
 use chrono::{DateTime, Utc};
-use leasehold::{leases::SetInfo, look_alike::escape};
+use leasehold::leases::{SetInfo, look_alike::escape};
 use rustix::fs::{FileType, Mode};
 use serde_json::Value;
 use unicode_width::UnicodeWidthStr as _;

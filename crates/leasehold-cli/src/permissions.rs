@@ -7,7 +7,7 @@ use std::{os::unix::fs::FileTypeExt as _, path::Path};
 use leasehold::{
     diagnostics::{Diagnose as _, Diagnostic},
     http::values::{TOKEN_BYTES_MIN, parse_bearer_token},
-    look_alike,
+    leases::look_alike,
     members::AgentName,
     security::{LeasePermissions, NamePattern, Permissions, Role},
 };

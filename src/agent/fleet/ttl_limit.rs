@@ -22,18 +22,16 @@ use std::{
 };
 
 use crate::{
-    agent::{context::NodeContext, live_state::LiveState, settings::AgentSettings},
+    agent::{context::NodeContext, settings::AgentSettings},
     raft::{Consensus, Replica},
     rpc::RequestError,
     runtime::injected_bug::injected,
-    state_machine::ORIGIN_VERSION,
     types::{NodeId, limits::TTL_MAX},
 };
 
 /// See the module's documentation.
 pub(crate) struct TtlLimit {
     settings: Arc<AgentSettings>,
-    live: Arc<LiveState>,
     node_id: NodeId,
     consensus: Consensus,
     replica: Arc<Replica>,
@@ -42,8 +40,8 @@ pub(crate) struct TtlLimit {
 
 impl TtlLimit {
     pub(crate) fn new(context: &NodeContext) -> Self {
-        let NodeContext { settings, live, node_id, consensus, replica, .. } = context.clone();
-        Self { settings, live, node_id, consensus, replica, has_warned: AtomicBool::new(false) }
+        let NodeContext { settings, node_id, consensus, replica, .. } = context.clone();
+        Self { settings, node_id, consensus, replica, has_warned: AtomicBool::new(false) }
     }
 
     /// Checks the ttl of an acquire, on the leader.
@@ -66,10 +64,7 @@ impl TtlLimit {
     fn limits(&self) -> Limits {
         let settings = &self.settings;
         let members = self.consensus.ttl_limits();
-        let (version, origin) = {
-            let reading = self.replica.read();
-            (reading.table().version(), reading.table().origin())
-        };
+        let origin = self.replica.read().table().origin();
 
         // A leader can't tell whether another member has set `TTL_MAX` on purpose, and judges that by its own setting.
         let counts_unlimited = !origin.has_default_limit || settings.ttl_max == Some(TTL_MAX);
@@ -78,8 +73,8 @@ impl TtlLimit {
         let all_have_one = members.all_have_one && (counts_unlimited || members.longest < Some(TTL_MAX));
 
         // The clusters of one process end with it.
-        let timing = if version < ORIGIN_VERSION { self.live.timing() } else { settings.timing };
-        let default = if settings.backends.is_in_process() { TTL_MAX } else { timing.ttl_max_default };
+        let default =
+            if settings.backends.is_in_process() { TTL_MAX } else { settings.timing.ttl_max_default };
         Limits { own, of_members: members.shortest, all_members_have_one: all_have_one, default }
     }
 

@@ -114,7 +114,7 @@ impl Meetings {
         Introduction {
             node: self.node_id,
             member: self.live.member(),
-            timing: self.live.timing(),
+            timing: self.live.settings.timing,
             discover: self.names(),
             expect: discovery.and_then(|discovery| discovery.expect).map(|expect| expect as u64),
             listed,

@@ -47,10 +47,7 @@ use crate::{
     },
     config::Timing,
     raft::{ConfigChange, Consensus, FLEET_VERSION, LeaderInfo, Member, Membership, Seat},
-    rpc::{
-        Cause, DirectoryEvidence, MemberReport, MemberRole, Request, RequestError, Response,
-        words::UNTIL_OLDER_LEASES_END,
-    },
+    rpc::{Cause, DirectoryEvidence, MemberReport, MemberRole, Request, RequestError, Response},
     runtime::{self, Tasks, clock::Clock, lock},
     transport::Transport,
     types::{Moment, NodeId, limits::RECOVERY_INDEX_GAP, map_of, user},
@@ -147,7 +144,8 @@ impl MembershipManager {
     pub(crate) async fn handle(self: &Arc<Self>, request: Request) -> Result<Response, RequestError> {
         match request {
             Request::Join { .. } if self.is_in_bootstrap_wait() => {
-                let text = format!("this cluster is new, and admits no member {UNTIL_OLDER_LEASES_END}");
+                let text =
+                    "this cluster is new, and admits no member until the leases of an older one have ended";
                 return Err(RequestError::Unavailable(Cause::OlderLeases.with(text)));
             }
             Request::Join {
@@ -538,7 +536,7 @@ fn not_leader(leadership: &LeaderInfo) -> RequestError {
 }
 
 /// Describes how the timing of an agent differs from the cluster's. `None` if they agree. The ttl may differ, because
-/// each lease has its own, and so may the default of its limit (`former_limit.rs`).
+/// each lease has its own, and so may the default of its limit.
 pub(crate) fn timing_difference(agent: &Timing, cluster: &Timing) -> Option<String> {
     if (Timing { ttl: cluster.ttl, ttl_max_default: cluster.ttl_max_default, ..*agent }) == *cluster {
         return None;

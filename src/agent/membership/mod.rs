@@ -6,13 +6,11 @@
 //! | `registrars.rs` | whom this agent asks to register it |
 //! | `address_check.rs` | a member checks the address and the name of an agent that registers |
 //! | `departure.rs`, `departure_kind.rs` | this agent leaves, or gives up its vote when it stops |
-//! | `former_limit.rs` | the timing that members of release 0.1.8 demand of this agent |
 //! | `manager.rs`, `planner.rs` | the leader observes the members, plans the next change, and executes it |
 
 pub(super) mod address_check;
 pub(super) mod departure;
 pub(super) mod departure_kind;
-pub(super) mod former_limit;
 pub(super) mod manager;
 pub(super) mod planner;
 mod registrars;

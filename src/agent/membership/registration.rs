@@ -38,10 +38,9 @@ use crate::{
     raft::{Consensus, FLEET_VERSION, Member, Membership},
     rpc::{Call, Cause, JoinReply, MemberStatus, RequestError},
     runtime::{self, injected_bug::injected},
-    state_machine::ORIGIN_VERSION,
     storage::IdentityStore,
     transport::{CallError, Transport},
-    types::{ClusterId, NodeId, limits::VOTERS_MAX},
+    types::{ClusterId, NodeId},
 };
 
 /// The pause between two checks of a registered agent, and between two passes that probably fail.
@@ -334,14 +333,7 @@ impl Registration {
             let failure = match answer {
                 Ok(Ok(JoinReply::Registered)) => return Ok(true),
                 Ok(Ok(JoinReply::Superseded)) => return Err(RegistrationError::Superseded),
-                Ok(Err(RequestError::Refused(detail))) => {
-                    let voters =
-                        self.members_known_at(&address).await.into_iter().filter(|member| member.voter);
-                    if !self.learn_former_limit(voters.map(|voter| voter.address).collect()).await {
-                        return Err(RegistrationError::Refused(detail));
-                    }
-                    Hindrance::Failed(detail)
-                }
+                Ok(Err(RequestError::Refused(detail))) => return Err(RegistrationError::Refused(detail)),
                 Err(CallError::NotSent { reason, .. }) if reason.is_outdated_generation() => {
                     Hindrance::LaterGeneration
                 }
@@ -377,13 +369,6 @@ impl Registration {
             pass.failures.insert(address, failure);
         }
         Ok(false)
-    }
-
-    /// Returns whether this agent tells another timing from now on.
-    async fn learn_former_limit(&self, addresses: Vec<String>) -> bool {
-        let before = self.live.timing();
-        self.live.former_limit.learn(&*self.transport, &addresses).await;
-        self.live.timing() != before
     }
 
     /// Whether this agent is a voter at a new address, and hears no leader. The other voters need that address, and may have moved, too.
@@ -446,7 +431,7 @@ impl Registration {
     }
 
     fn join_call(&self, membership: &Membership) -> Call<JoinReply> {
-        Call::join(self.settings.name.clone(), self.node_id, &self.wanted(membership), self.live.timing())
+        Call::join(self.settings.name.clone(), self.node_id, &self.wanted(membership), self.settings.timing)
     }
 
     /// The number of this start, which the membership may not list yet.
@@ -495,13 +480,6 @@ impl Registration {
     pub(crate) async fn renew_until_superseded(&self) {
         let mut last_renewal = self.settings.clock.now();
         let refusals = ProgressLog::new(self.settings.clock.as_ref());
-
-        // A leader of this release has refused nothing, but the older members set the limit of the ttl.
-        if !self.live.former_limit.is_known() {
-            let members = self.consensus.membership().members.into_values().map(|seat| seat.member);
-            let older = members.filter(|member| member.version < ORIGIN_VERSION);
-            self.learn_former_limit(older.take(VOTERS_MAX).map(|member| member.addr).collect()).await;
-        }
 
         loop {
             self.consensus.pause_between_checks(CHECK_PAUSE.1).await;

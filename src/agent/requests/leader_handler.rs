@@ -11,9 +11,9 @@ use crate::{
     codec::OLDEST_FORMAT_VERSION,
     config::Timing,
     raft::{Consensus, ConsensusError, Replica},
-    rpc::{Cause, Request, RequestError, Response, Slowdown, words::UNTIL_OLDER_LEASES_END},
+    rpc::{Cause, Request, RequestError, Response, Slowdown},
     runtime::clock::{self, Clock},
-    state_machine::{Command, CommandError, EXACT_RUNS_VERSION, Entry, Outcome, SETS_VERSION},
+    state_machine::{Command, CommandError, Entry, Outcome, SETS_VERSION},
     transport::Transport,
     types::{
         Diagnostic, Moment,
@@ -202,18 +202,16 @@ impl LeaderHandler {
     }
 
     /// Whether this cluster refuses the jobs that accept no repeats.
-    ///
-    /// During a rolling upgrade it doesn't. An older agent drops the wish from a request, so the answer would depend on
-    /// the request's way. And a caller over HTTP can't accept repeats at an older agent.
     fn refuses_jobs(&self) -> bool {
-        !self.is_for_tests
-            && self.consensus.common_version() >= EXACT_RUNS_VERSION
-            && !self.consensus.has_durable_majority()
+        !self.is_for_tests && !self.consensus.has_durable_majority()
     }
 }
 
 fn wait_for_older_leases(left: Duration) -> RequestError {
-    let text = format!("this cluster grants nothing for {:?}, {UNTIL_OLDER_LEASES_END}", round_to_ms(left));
+    let text = format!(
+        "this cluster grants nothing for {:?}, until the leases of an older one have ended",
+        round_to_ms(left)
+    );
     RequestError::Unavailable(Cause::OlderLeases.with(text))
 }
 

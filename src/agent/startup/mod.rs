@@ -35,7 +35,7 @@ use super::{
 use crate::{
     error::StartError,
     raft::Consensus,
-    rpc::{InitReply, RequestError, words::STILL_STARTING},
+    rpc::{Detail, InitReply, RequestError},
     runtime::{self, BoxFuture, Either, Tasks, watch},
     storage::{IdentityStore, Journal, RecoveredState},
     transport::{LocalIdentity, Transport},
@@ -97,7 +97,7 @@ impl StartHandle {
 
     /// What a caller is told while the agent has no cluster.
     pub(super) fn refusal(&self) -> String {
-        format!("{STILL_STARTING}{}", self.progress.summary())
+        Detail::still_starting(self.progress.summary()).to_string()
     }
 
     /// Empty without discovery.

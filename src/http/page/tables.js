@@ -70,7 +70,7 @@ function waiterText(waiter, request) {
   return waiter.set ? `${text}, for ${shownRequest(request ?? [waiter])}` : text;
 }
 
-// What a revocation can do to the holders of a name. An agent of release 0.1.8 doesn't tell who has a watchdog.
+// What a revocation can do to the holders of a name. For a write guard, the watchdog is unknown.
 function watchdogWarnings({ held_by: holders, holders: total }) {
   const names = isWanted => holders.filter(isWanted).map(holder => shown(holder.agent));
   const armed = names(holder => holder.watchdog), unknown = names(holder => typeof holder.watchdog !== "boolean");

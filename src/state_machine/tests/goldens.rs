@@ -286,7 +286,7 @@ fn encoding_of_unused_runs_matches_golden_files() {
     );
 
     let mut table = LeaseTable::new();
-    table.raise_version(EXACT_RUNS_VERSION);
+    table.raise_version(runs::EXACT_RUNS_VERSION);
     let expire = Command::Expire { term: 1, targets: vec![(id(1), Some(Token::new(8)))], causes: vec![] };
     let commands = [Command::Bootstrap { tokens_above: Token::new(7) }, Command::Acquire(run), expire];
     for (index, command) in (1..).zip(commands) {

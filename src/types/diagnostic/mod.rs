@@ -19,7 +19,6 @@ mod tests;
 
 use std::{fmt, io, iter::once};
 
-pub(crate) use self::parse::find_words;
 pub use self::setting_names::SettingNames;
 
 const BEFORE_DETAIL: &str = " | ";

@@ -72,11 +72,6 @@ impl SettingNames {
     }
 }
 
-/// The position of these words of the library in a line.
-pub(crate) fn find_words(text: &str, words: &str) -> Option<usize> {
-    hide_quoted(text).find(words)
-}
-
 /// Whether a part of a user's text could pass for a separator, or hide one.
 pub(super) fn has_punctuation(text: &str) -> bool {
     // The message may have a space on each side of it.

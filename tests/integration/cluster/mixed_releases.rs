@@ -6,7 +6,6 @@ use std::{future::Future, time::Duration};
 use leasehold::{
     Agent, Client,
     errors::StartError,
-    events::{ChangeKind, EndReason, ExpiryCause},
     testing::{ARTIFICIAL_VERSION, set_newest_version, skip_tokens},
 };
 use tokio::runtime::{self, Handle, Runtime};
@@ -19,6 +18,7 @@ use super::{
 
 /// The present format version. The runtime of the test belongs to this release.
 const PRESENT_VERSION: u8 = ARTIFICIAL_VERSION - 1;
+const FORMAT_OF_0_2_0: u8 = 6;
 const FORMAT_OF_0_1_8: u8 = 5;
 
 /// A runtime whose threads belong to the release with this format version. Its agents and clients must share it.
@@ -156,90 +156,17 @@ async fn member_that_was_down_during_the_switch_needs_the_new_release() {
 }
 
 #[tokio::test]
-async fn cluster_in_memory_refuses_no_job_of_release_0_1_8_and_none_before_its_upgrade() {
-    let older = OtherRelease::new(FORMAT_OF_0_1_8);
-    let job =
-        |cluster: &leasehold::ClusterHandle, name| cluster.lease(name).once_per(Duration::from_secs(60));
-
+async fn client_of_the_last_release_gets_a_lease_and_an_earlier_one_is_told_to_upgrade() {
     let agent = builder_in_memory().start().await.unwrap();
-    let refused = job(&agent, "a").acquire().await.unwrap_err();
-    assert!(refused.to_string().contains("LeaseRequest::accept_repeats"), "{refused}");
-
-    let address = agent.status().address;
-    let client = Client::builder("older").agents([&address]).share_runtime(true);
-    let client = run_on(older.handle(), client.connect()).await.unwrap();
-    let request = job(&client, "a");
-    run_on(older.handle(), async { request.acquire().await.unwrap().release().await.unwrap() }).await;
-
-    agent.shutdown().await;
-
-    // An older member keeps the cluster at its format.
-    let addresses = free_addresses(2);
-    let ttl = Duration::from_secs(2);
-    let builder = |n: usize| {
-        Agent::builder(format!("agent-{n}")).listen(&addresses[n]).founders(&addresses).ttl(ttl).ttl_max(ttl)
+    let connect = async |release: &OtherRelease| {
+        let client = Client::builder("older").agents([agent.status().address]).share_runtime(true);
+        run_on(release.handle(), client.connect_within(Duration::from_secs(2)).connect()).await
     };
-    let (newer, old) =
-        tokio::join!(builder(0).start(), run_on(older.handle(), builder(1).share_runtime(true).start()));
-    let (newer, _old) = (newer.unwrap(), old.unwrap());
-    job(&newer, "b").acquire().await.unwrap().release().await.unwrap();
-}
 
-/// Lets a lease expire, and returns the cause that a watcher is told.
-async fn cause_of_an_expiry(cluster: &leasehold::ClusterHandle, name: &str) -> Option<ExpiryCause> {
-    let mut watch = cluster.watch(name).await.unwrap();
-    let _lease = cluster.lease(name).ttl(Duration::from_secs(2)).without_renewal().acquire().await.unwrap();
-    loop {
-        let change = with_timeout("the expiry", watch.next()).await.unwrap();
-        if let ChangeKind::Ended { reason, .. } = change.kind {
-            assert_eq!(reason, EndReason::Expired);
-            return change.cause;
-        }
-    }
-}
+    let last = OtherRelease::new(FORMAT_OF_0_2_0);
+    let client = connect(&last).await.unwrap();
+    run_on(last.handle(), async move { client.acquire("a").await.unwrap().release().await.unwrap() }).await;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_release_0_1_8_does_not_tell_is_unknown_and_never_guessed() {
-    const LONG: Duration = Duration::from_secs(600);
-    let older = OtherRelease::new(FORMAT_OF_0_1_8);
-    let (addresses, dir) = (free_addresses(2), tempfile::tempdir().unwrap());
-    let builder = |n: usize| {
-        let builder = Agent::builder(format!("agent-{n}")).listen(&addresses[n]).founders(&addresses);
-        builder.data_dir(dir.path().join(n.to_string())).danger_holders_gone().share_runtime(true)
-    };
-    let (newer, old) = tokio::join!(builder(0).start(), run_on(older.handle(), builder(1).start()));
-    let (newer, old) = (newer.unwrap(), old.unwrap());
-
-    // The log has nothing that the older member can't read. The time of an expiry is not in the log.
-    let client = Client::builder("newer").agents([&addresses[0]]).connect().await.unwrap();
-    let _before = client.lease("before").ttl(LONG).external_watchdog().acquire().await.unwrap();
-    let holder = client.inspect("before").await.unwrap().holders.remove(0);
-    assert_eq!((holder.watchdog, holder.expires_in.is_some()), (None, true));
-    assert_eq!(cause_of_an_expiry(&client, "short").await, None);
-
-    let at_older = Client::builder("at-older").agents([&addresses[1]]).connect().await.unwrap();
-    let holder = at_older.inspect("before").await.unwrap().holders.remove(0);
-    assert_eq!((holder.watchdog, holder.expires_in), (None, None));
-
-    old.shutdown().await;
-    let _upgraded = builder(1).start().await.unwrap();
-    wait_until("the new format", || newer.status().format_version == PRESENT_VERSION).await;
-    assert_eq!(cause_of_an_expiry(&client, "short").await, Some(ExpiryCause::Silent));
-
-    // An older client still sees an ordinary expiry, and its own watchdog stays unknown.
-    let connecting = Client::builder("older").agents([&addresses[0]]).share_runtime(true).connect();
-    let old_client = run_on(older.handle(), connecting).await.unwrap();
-    let _of_older = run_on(older.handle(), async move {
-        assert_eq!(cause_of_an_expiry(&old_client, "short").await, None);
-        let lease = old_client.lease("of-older").ttl(LONG).external_watchdog().acquire().await.unwrap();
-        (lease, old_client)
-    })
-    .await;
-    let _plain = client.lease("plain").ttl(LONG).acquire().await.unwrap();
-    let _watched = client.lease("watched").ttl(LONG).external_watchdog().acquire().await.unwrap();
-    let (leases, _) = client.leases("", None, 10).await.unwrap();
-    assert_eq!(
-        Vec::from_iter(leases.iter().map(|(name, holder)| (name.as_str(), holder.watchdog))),
-        [("before", None), ("of-older", None), ("plain", Some(false)), ("watched", Some(true))]
-    );
+    let refused = connect(&OtherRelease::new(FORMAT_OF_0_1_8)).await.unwrap_err();
+    assert!(refused.to_string().contains("upgrade the older program"), "{refused}");
 }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use leasehold::{Migration, errors::StorageError};
+use leasehold::{errors::StorageError, upgrades::Migration};
 
 use crate::{error::CliError, output};
 

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use leasehold::{
     http::json,
-    leases::{HolderInfo, Mode, Name, WaiterInfo},
-    look_alike::escape,
+    leases::{HolderInfo, Mode, Name, WaiterInfo, look_alike::escape},
 };
 
 use crate::{

@@ -11,8 +11,7 @@ use leasehold::{
     errors::RevokeError,
     events::{ChangeKind, Watch},
     http,
-    leases::{HolderInfo, Name, NameReport},
-    look_alike::escape,
+    leases::{HolderInfo, Name, NameReport, look_alike::escape},
     members::AgentName,
 };
 use serde_json::{Value, json};

@@ -12,8 +12,8 @@ use leasehold::{
     diagnostics::{Diagnostic, SettingNames},
     errors::ReadError,
     http::json,
+    leases::look_alike::escape,
     limits::tls::TLS_EXPIRY_WARNING,
-    look_alike::escape,
     members::{MemberStatus, Slowdown, StatusReport},
 };
 use serde_json::{Value, json};

@@ -6,8 +6,7 @@ use leasehold::{
     Token,
     events::{Change, ChangeKind, EndReason, Watch},
     http::json,
-    leases::Name,
-    look_alike::escape,
+    leases::{Name, look_alike::escape},
     members::AgentName,
 };
 use rustix::process::Signal;

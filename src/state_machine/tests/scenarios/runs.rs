@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::*;
+use crate::state_machine::runs::EXACT_RUNS_VERSION;
 use crate::types::limits::{RUN_PERIODS_KEPT, RUNS_MAX};
 
 const HOUR: u64 = 60 * 60 * 1_000;

@@ -53,14 +53,6 @@ fn line_break_of_a_user_forges_no_remedy() {
 }
 
 #[test]
-fn words_in_quotes_are_not_found() {
-    assert_eq!(find_words("\"ü busy\" is held", "busy"), None);
-    assert_eq!(find_words("\"ü\" busy", "busy"), Some(5));
-    // A quote without an end hides nothing.
-    assert_eq!(find_words("a\"b busy", "busy"), Some(4));
-}
-
-#[test]
 fn log_translates_errors_and_no_values() {
     let translate = |field, value| SettingNames::Flags.translate_field(field, value);
     assert_eq!(translate("error", "\"Client::join\"; set AgentBuilder::ttl"), "\"Client::join\"; set --ttl");

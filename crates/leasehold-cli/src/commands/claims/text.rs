@@ -2,7 +2,7 @@
 
 use std::{borrow::Cow, collections::BTreeSet, time::Duration};
 
-use leasehold::{errors::LossReason, look_alike, members::AgentName};
+use leasehold::{errors::LossReason, leases::look_alike, members::AgentName};
 
 use super::{
     overlaps::{Holder, Waiter, distinct},

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use leasehold::{
     diagnostics::SettingNames,
-    look_alike::escape,
+    leases::look_alike::escape,
     members::{ClusterHealth, MemberStatus},
 };
 

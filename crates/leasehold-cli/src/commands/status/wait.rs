@@ -7,7 +7,7 @@ use leasehold::{
     Client,
     diagnostics::{Diagnose as _, Diagnostic},
     errors::ReadError,
-    look_alike::escape,
+    leases::look_alike::escape,
     members::{ClusterHealth, NodeId},
     time::{Clock as _, SystemClock},
 };

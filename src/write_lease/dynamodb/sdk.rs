@@ -8,7 +8,7 @@ use aws_credential_types::provider::{
 };
 use aws_sdk_dynamodb::{
     Client,
-    config::{Builder, SharedHttpClient},
+    config::{Builder, IdentityCache, SharedHttpClient},
     error::{ProvideErrorMetadata, SdkError},
 };
 use aws_smithy_http_client::{Connector, proxy::ProxyConfig, tls};
@@ -26,8 +26,11 @@ use crate::{
 /// A client with the region, the credentials, the endpoint and the proxy of the environment.
 pub(super) async fn client() -> Result<Client, BoxError> {
     let config = aws_config::defaults(BehaviorVersion::latest()).http_client(http_client());
-    // `StoreLease` repeats requests. The pauses of the SDK are too long for a short ttl.
-    let config = config.retry_config(RetryConfig::disabled()).load().await;
+
+    // `StoreLease` repeats requests, and limits their time. The pauses of the SDK are too long for a short ttl. Its
+    // default cache pauses, too: after a failed refresh, it serves the old credentials for a minute, even expired ones.
+    let config = config.retry_config(RetryConfig::disabled()).identity_cache(IdentityCache::lazy().build());
+    let config = config.load().await;
     if config.region().is_none() {
         return Err(refusal("the AWS SDK has found no region; set AWS_REGION, or `region` in the profile"));
     }

@@ -6,7 +6,10 @@
 use std::{
     fs,
     path::Path,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicUsize, Ordering},
+    },
     time::Duration,
 };
 
@@ -149,6 +152,44 @@ async fn credential_process_runs_once_even_if_it_is_slower_than_a_request() {
     fs::write(home.path().join(".aws/config"), profile).unwrap();
     assert_eq!(run_child(home.path(), &format!("http://{}", variable("DYNAMODB")), &[]).await, "granted");
     assert_eq!(fs::read_to_string(home.path().join("starts")).unwrap(), "started\n");
+}
+
+/// A container's source of credentials. Its first ones have almost expired, and its second answer is a failure. Returns its
+/// URL, and the number of its answers.
+async fn start_credential_source() -> (String, Arc<AtomicUsize>) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let answers = Arc::new(AtomicUsize::new(0));
+    let counted = answers.clone();
+    tokio::spawn(async move {
+        loop {
+            let mut caller = BufReader::new(listener.accept().await.unwrap().0);
+            read_head(&mut caller).await;
+
+            let (status, seconds) = match counted.fetch_add(1, Ordering::Relaxed) {
+                0 => (200, 5),
+                1 => (404, 0),
+                _ => (200, 3_600),
+            };
+            let expiry = (chrono::Utc::now() + Duration::from_secs(seconds)).format("%FT%TZ").to_string();
+            let body = serde_json::json!({
+                "AccessKeyId": "test", "SecretAccessKey": "test", "Token": "test", "Expiration": expiry,
+            });
+            let answer = format!("HTTP/1.1 {status} -\r\nConnection: close\r\n\r\n{body}");
+            caller.write_all(answer.as_bytes()).await.unwrap();
+        }
+    });
+    (url, answers)
+}
+
+#[tokio::test]
+async fn failed_refresh_of_credentials_is_repeated_without_a_pause() {
+    let _alone = ALONE.lock().await;
+    let (home, endpoint) = (tempfile::tempdir().unwrap(), format!("http://{}", variable("DYNAMODB")));
+    let (source, answers) = start_credential_source().await;
+    let variables = [("AWS_REGION", REGION), ("AWS_CONTAINER_CREDENTIALS_FULL_URI", &source)];
+    assert_eq!(run_child(home.path(), &endpoint, &variables).await, "granted");
+    assert_eq!(answers.load(Ordering::Relaxed), 3);
 }
 
 #[tokio::test]

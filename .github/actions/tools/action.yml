@@ -5,7 +5,7 @@ runs:
   using: composite
   steps:
     # A fixed version, because a new one can add a lint.
-    - run: rustup toolchain install 1.95.0 --profile minimal --component clippy,rustfmt && rustup default 1.95.0
+    - run: rustup toolchain install 1.100.1 --profile minimal --component clippy,rustfmt && rustup default 1.100.1
       shell: bash
     - uses: actions/setup-python@v5
       with:

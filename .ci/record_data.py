@@ -1,13 +1,18 @@
 """Lets a released program write its data, which every later release must open.
 
-    python3 .ci/record_data.py PROGRAM tests/released/VERSION [data] [cluster] [local]
+    python3 .ci/record_data.py PROGRAM tests/released/VERSION [RECORDING...]
 
-Each recording is an archive, and a JSON file with what the program reported at the end. The default is all three:
+Each recording is an archive, and a JSON file with what the program reported at the end. The default is all:
 
 - `data`: the directory of an only agent that was killed. It has every kind of state twice: under `snapshot/` in a
   snapshot, and under `log/` in the log entries after it.
 - `cluster`: the directories of three founders that were stopped. The last one lacks the lease `late`.
 - `local`: the directory of a local cluster whose server was killed while a command held a lease.
+- `joiners`: the directories of one founder and of two voters that have joined it, all stopped.
+- `mixed`: the directories of two voters of a fleet whose third voter was in memory. All three were killed.
+- `last-sets`, `last-run`, `last-delay`: the directory of an only agent that was killed. It has no snapshot, and its log
+  ends with waiting sets, with a job that still runs, or with a lock delay.
+- `certs`: an authority, and a certificate for each role.
 """
 
 import json
@@ -16,16 +21,18 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "tests/common"))
 from http_agent import HttpAgent
+from loopback_cluster import NO_BOOTSTRAP_WAIT, LoopbackCluster
 from processes import HOLD, PRINT_TOKEN, Process, clean_environment, wait_for
 
-FIRST_FORMAT_WITH_SETS = 4
 DAY_MS = 24 * 60 * 60 * 1000
 KINDS = ["held", "shared", "permits", "revoked", "delayed", "job", "failed-job", "größe 1"]
 KINDS += ["set-a", "set-b", "tree", "tree/file", "any-a", "any-b", "free", "late-job"]
@@ -62,10 +69,12 @@ class Recorder:
             lease_id = self.acquire(f"{prefix}/{name}", "anna", once_per_ms=366 * DAY_MS)
             self.post("release", lease_id=lease_id, exit_code=exit_code)
         self.acquire(f"{prefix}/größe 1", "jürgen")
-        if self.cluster.query("status")[0]["format_version"] >= FIRST_FORMAT_WITH_SETS:
-            self.create_sets_and_shards(prefix)
-        self.acquire(f"{prefix}/delayed", "anna", ttl_ms=3000, lock_delay_ms=DAY_MS)
-        while not self.cluster.query("holder", f"{prefix}/delayed")[0]["lock_delay"]:
+        self.create_sets_and_shards(prefix)
+        self.create_lock_delay(f"{prefix}/delayed")
+
+    def create_lock_delay(self, name: str) -> None:
+        self.acquire(name, "anna", ttl_ms=3000, lock_delay_ms=DAY_MS)
+        while not self.cluster.query("holder", name)[0]["lock_delay"]:
             time.sleep(0.2)
 
     def create_sets_and_shards(self, prefix: str) -> None:
@@ -83,6 +92,27 @@ class Recorder:
             metadata = f'{{"shards":2,"worker":"{number + 1:016x}","address":"{agent}:80"}}'
             self.acquire(f"{prefix}/group/shards/workers", agent, mode="shared", metadata=metadata)
             self.acquire(f"{prefix}/group/shards/{number}", agent, metadata=metadata)
+
+    def end_with_waiting_sets(self) -> list[str]:
+        self.acquire("a", "anna", program="holder")
+        self.acquire("a", "bert", names=["b", "c"], wait_ms=1, program="backup")
+        # The holder passes the set that waits for it. Another program doesn't.
+        self.acquire("b", "anna", program="holder")
+        self.acquire("c", "cleo", names=["d"], wait_ms=1, program="other")
+        return ["a", "b", "c", "d"]
+
+    def end_with_a_run(self) -> list[str]:
+        self.post("release", lease_id=self.acquire("done", "anna", once_per_ms=366 * DAY_MS), exit_code=0)
+        self.acquire("running", "anna", once_per_ms=366 * DAY_MS)
+        return ["done", "running"]
+
+    def end_with_a_lock_delay(self) -> list[str]:
+        # A lock delay admits an agent with the name of its last holder.
+        self.create_lock_delay("resumed")
+        self.lease_ids["expired anna"] = self.lease_ids.pop("resumed anna")
+        self.acquire("resumed", "anna")
+        self.create_lock_delay("delayed")
+        return ["resumed", "delayed"]
 
     def write_two_entries(self, number: int) -> None:
         lease_id = f"f1e2d3c4b5a69788{number + 1:016x}"
@@ -164,7 +194,89 @@ def record_local(stack: ExitStack, folder: Path, program: Path, archive: Path) -
     return reports
 
 
-RECORDINGS = {"data": record_data, "cluster": record_cluster, "local": record_local}
+def report_voters(cluster: LoopbackCluster) -> dict[str, Any]:
+    """Waits until three agents vote, and leaves a holder and a waiter in their cluster."""
+    cluster.wait_for_agents()
+    wait_for("three voters", lambda: [one["role"] for one in cluster.query("members")].count("follower") == 2)
+
+    hold = ["held", "--ttl", "24h", *HOLD]
+    cluster.client("holder", "run", "--as", "anna", *hold).wait_for_output("\n")
+    cluster.client("waiter", "run", "--as", "bert", *hold)
+    wait_for("the waiter", lambda: cluster.query("holder", "held")[0]["waiters"])
+    return {"statuses": cluster.query("status"), "names": cluster.query("holder", "held")}
+
+
+def record_joiners(stack: ExitStack, folder: Path, program: Path, archive: Path) -> dict[str, Any]:
+    cluster = LoopbackCluster(stack, folder, program, 3)
+    founder = cluster.addresses[0]
+    cluster.spawn_agent(0, "--founder", founder, *NO_BOOTSTRAP_WAIT).ready()
+    for index in [1, 2]:
+        cluster.spawn_agent(index, "--join", founder)
+    reports = report_voters(cluster)
+
+    for index in [2, 1, 0]:
+        cluster.agents[index].stop()
+    pack(archive, folder, *cluster.names)
+    return reports
+
+
+def record_mixed(stack: ExitStack, folder: Path, program: Path, archive: Path) -> dict[str, Any]:
+    cluster = LoopbackCluster(stack, folder, program, 3)
+    fleet = ["--discover", cluster.all_addresses, "--expect", "3", "--ttl-max", "24h"]
+    for index in range(3):
+        cluster.spawn_agent(index, *fleet, *NO_BOOTSTRAP_WAIT)
+    cluster.wait_for_agents()
+
+    # An agent in memory can't skip the bootstrap wait, so it takes the place of a durable one.
+    cluster.agents[2].stop()
+    cluster.in_memory = True
+    cluster.spawn_agent(2, *fleet)
+    reports = report_voters(cluster)
+
+    # An agent in memory that stops would leave the cluster.
+    cluster.kill_agents()
+    pack(archive, folder, *cluster.names[:2])
+    return reports
+
+
+def record_end_of_log(
+    write: Callable[[Recorder], list[str]], stack: ExitStack, folder: Path, program: Path, archive: Path
+) -> dict[str, Any]:
+    recorder = Recorder(HttpAgent(stack, folder, program, "released"))
+    cluster = recorder.cluster
+    names = [cluster.query("holder", name)[0] for name in write(recorder)]
+    reports = {"status": cluster.query("status")[0], "names": names, "lease_ids": recorder.lease_ids}
+    cluster.kill_agents()
+
+    cluster.data_dir(0).rename(folder / "data")
+    pack(archive, folder, "data")
+    return reports
+
+
+def record_certs(stack: ExitStack, folder: Path, program: Path, archive: Path) -> dict[str, Any]:
+    def certs(*args: str) -> None:
+        subprocess.run([program, "certs", *args, "--dir", "certs", "--days", "36500"], cwd=folder, check=True)
+
+    roles = ["member", "client", "reader"]
+    certs("init")
+    for role in roles:
+        certs("issue", f"old-{role}", "--role", role)
+
+    pack(archive, folder, "certs")
+    return {"roles": roles}
+
+
+RECORDINGS: dict[str, Callable[[ExitStack, Path, Path, Path], dict[str, Any]]] = {
+    "data": record_data,
+    "cluster": record_cluster,
+    "local": record_local,
+    "joiners": record_joiners,
+    "mixed": record_mixed,
+    "last-sets": partial(record_end_of_log, Recorder.end_with_waiting_sets),
+    "last-run": partial(record_end_of_log, Recorder.end_with_a_run),
+    "last-delay": partial(record_end_of_log, Recorder.end_with_a_lock_delay),
+    "certs": record_certs,
+}
 
 
 def main() -> None:

@@ -34,7 +34,7 @@
 //! | `leasehold_expected_failure_tolerance` | the same with all voters that `expect` or `voters_min` implies, or else with all present ones |
 //! | `leasehold_behind` | the committed log entries that the agent has not applied yet |
 //! | `leasehold_shortest_remaining_seconds` | the time until the first lease of the cluster expires, if it is not renewed; infinite without leases, and at agents that don't lead |
-//! | `leasehold_disk_used_bytes`, `leasehold_disk_free_bytes` | the size of the data directory, and the free space of its disk |
+//! | `leasehold_disk_used_bytes`, `leasehold_disk_free_bytes` | the size of the data directory, and the free space of its disk (not on Windows) |
 //! | `leasehold_certificate_expiry_timestamp_seconds` | when the agent's certificate or an intermediate one expires, in seconds since 1970 |
 //! | `leasehold_memory_used_bytes`, `leasehold_memory_budget_bytes` | the memory of all leases, and its limit |
 //!

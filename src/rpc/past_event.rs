@@ -34,8 +34,8 @@ pub struct PastEvent {
     /// Present if the lease or the request has a subtree or several names. Each of them has an event of its own.
     #[serde(with = "Since::<SETS_VERSION>")]
     pub set: Option<SetInfo>,
-    /// Why the lease or the waiter has expired, also after a revocation. `None` for everything else, and if release 0.1.8 was
-    /// involved, which doesn't tell.
+    /// Why the lease or the waiter has expired, also after a revocation. `None` for everything else, and if the cluster
+    /// still had a format from before 0.2.0.
     #[serde(with = "Since::<DIAGNOSIS_VERSION>")]
     pub cause: Option<ExpiryCause>,
 }

@@ -75,8 +75,8 @@ pub struct Change {
     /// its own, with the same index.
     #[serde(with = "Since::<SETS_VERSION>")]
     pub set: Option<SetInfo>,
-    /// Why the lease or the waiter has expired, also after a revocation. `None` for everything else, and if release 0.1.8 was
-    /// involved, which doesn't tell.
+    /// Why the lease or the waiter has expired, also after a revocation. `None` for everything else, and if the cluster
+    /// still had a format from before 0.2.0.
     #[serde(with = "Since::<DIAGNOSIS_VERSION>")]
     pub cause: Option<ExpiryCause>,
 }

@@ -53,7 +53,7 @@ pub struct HolderInfo {
     #[serde(with = "Since::<SETS_VERSION>")]
     pub waiter_ahead: Option<AgentName>,
     /// Whether the holder has a [watchdog](crate::leases::LeaseRequest::watchdog), so that a revocation can kill it. `None` if that is
-    /// unknown: for a [`LeaseGuard`](crate::write_leases::LeaseGuard), and if release 0.1.8 was involved.
+    /// unknown: for a [`LeaseGuard`](crate::write_leases::LeaseGuard), and for a lease from before 0.2.0.
     #[serde(with = "Since::<DIAGNOSIS_VERSION>")]
     pub watchdog: Option<bool>,
     /// The time until the leader expires the lease, unless it is renewed. Less than half of the ttl means that a holder with the

@@ -11,7 +11,6 @@ from typing import Any
 from processes import TIMEOUT_SECONDS, Process, clean_environment
 
 NO_BOOTSTRAP_WAIT = ["--danger-holders-gone"]
-NO_BOOTSTRAP_WAIT_IN_0_1 = ["--memory-ttl-max", "1ms"]
 
 
 def free_addresses(count: int) -> list[str]:
@@ -57,9 +56,7 @@ class LoopbackCluster:
 
     def spawn_founder(self, index: int, *flags: str, program: Path | None = None) -> Process:
         """For a cluster in which all agents are founders, and which grants at once."""
-        version = subprocess.check_output([program or self.program, "--version"], text=True)
-        no_wait = NO_BOOTSTRAP_WAIT_IN_0_1 if " 0.1." in version else NO_BOOTSTRAP_WAIT
-        return self.spawn_agent(index, "--founder", self.all_addresses, *no_wait, *flags, program=program)
+        return self.spawn_agent(index, "--founder", self.all_addresses, *NO_BOOTSTRAP_WAIT, *flags, program=program)
 
     def start_founders(self, *flags: str) -> None:
         for index in range(len(self.addresses)):

@@ -7,14 +7,13 @@ from processes import PRINT_TOKEN, wait_for
 
 
 def check_upgrade_with_joiners(cluster: LoopbackCluster, founders: int, old: Path, new: Path) -> None:
-    """The joiners go first, as the manual says. The limit is not the default, so both releases must agree on it."""
+    """The joiners go first. The limit is not the default, so both releases must agree on it."""
     listed = ",".join(cluster.addresses[:founders])
     everybody = range(len(cluster.addresses))
 
     def spawn(index: int, program: Path) -> None:
-        limit = "--memory-ttl-max" if program == old else "--ttl-max"
         role = "--founder" if index < founders else "--join"
-        cluster.spawn_agent(index, role, listed, "--ttl", "4s", limit, "4s", program=program)
+        cluster.spawn_agent(index, role, listed, "--ttl", "4s", "--ttl-max", "4s", program=program)
 
     def voters() -> list[str]:
         return sorted(member["agent"] for member in cluster.query("members") if member["role"] != "learner")

@@ -160,7 +160,7 @@ fn encoding_of_watchdogs_and_expiries_matches_golden_files() {
     let with_cause = PastEvent { cause: Some(ExpiryCause::ProcessEnded), ..expired.clone() };
     golden::check("message/past_event_with_cause", &with_cause);
 
-    // A client of release 0.1.8 sees an ordinary expiry.
+    // Format 5 shows an ordinary expiry.
     assert_eq!(codec::decode(&codec::encode_for(5, &with_cause)), Ok(expired));
 }
 

@@ -53,7 +53,7 @@ class Holder:
     """In `NotAcquired`, if the name is free: the earlier waiter that needs it, and that waits for this holder."""
     # Not compared, so that a holder equals one that a program has made without these fields, or has read earlier.
     watchdog: bool | None = field(default=None, compare=False)
-    """Whether it has a watchdog, so that a revocation can kill it. `None` if unknown, as with release 0.1.8."""
+    """Whether it has a watchdog, so that a revocation can kill it. `None` if unknown, as for a write guard."""
     expires_in: float | None = field(default=None, compare=False)
     """The seconds until the lease expires, unless it is renewed. Only for display: the holder stops earlier.
 
@@ -204,7 +204,7 @@ class Change:
     cause: Literal["process_ended", "silent"] | None = field(default=None, compare=False)
     """Why the lease or the waiter has expired: its process had ended, or it was silent for a whole ttl.
 
-    `None` for other changes, and while a member runs release 0.1.8.
+    `None` for other changes, and if the cluster still had a format from before 0.2.0.
     """
 
     @classmethod

@@ -20,7 +20,7 @@ them. If events may be missing, a line on standard error says so.
 
 An expiry has a cause. Either a file lock proved that the process had ended, or
 it fell silent: it was dead, paused or cut off for a whole ttl. The cause is
-missing while a member runs release 0.1.8.
+missing if the cluster still had a format from before 0.2.0.
 
 Fields of --json, for each event: time, name, agent, index (in the Raft log),
 seen_by (the agent that saw an event that is not in the log), set (as in

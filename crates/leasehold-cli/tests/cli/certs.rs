@@ -30,7 +30,7 @@ fn fail(args: &[&str], code: i32, expected: &[&str]) {
 }
 
 /// The flags for the certificate of this name.
-fn tls_flags(dir: &Path, name: &str) -> Vec<String> {
+pub(crate) fn tls_flags(dir: &Path, name: &str) -> Vec<String> {
     let path = |file: String| dir.join(file).to_str().unwrap().to_owned();
     let [ca, cert, key] =
         [path("ca.crt".to_owned()), path(format!("{name}.crt")), path(format!("{name}.key"))];
@@ -120,7 +120,7 @@ fn each_certificate_allows_what_its_role_says() {
 }
 
 #[test]
-fn tls_flags_can_come_from_the_environment_or_a_file() {
+pub(crate) fn tls_flags_can_come_from_the_environment_or_a_file() {
     let cluster = start_with_tls(1, &[]);
     let flags = tls_flags(&cluster.path("certs"), "monitor");
     let [_, ca, _, cert, _, key] = flags.as_slice() else { panic!("{flags:?}") };

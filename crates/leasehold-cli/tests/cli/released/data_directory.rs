@@ -13,7 +13,8 @@ use super::{
 };
 use crate::harness::{Process, json_lines, leasehold};
 
-const RELEASES: [&str; 9] = ["0.1.0", "0.1.1", "0.1.2", "0.1.3", "0.1.4", "0.1.5", "0.1.6", "0.1.7", "0.1.8"];
+const RELEASES: [&str; 10] =
+    ["0.1.0", "0.1.1", "0.1.2", "0.1.3", "0.1.4", "0.1.5", "0.1.6", "0.1.7", "0.1.8", "0.2.0"];
 
 fn unpack(release: &str) -> (TempDir, Value) {
     recording::unpack(release, "data", &["data"])
@@ -28,7 +29,7 @@ fn disaster_recovery(dir: &Path, args: &[&str]) -> String {
 }
 
 #[track_caller]
-fn query(agent: &HttpAgent, args: &[&str]) -> Vec<Value> {
+pub(super) fn query(agent: &HttpAgent, args: &[&str]) -> Vec<Value> {
     let output = Process::spawn(leasehold(args).args(["--json", "--connect", &agent.address])).wait();
     assert_eq!(output.code, 0, "{args:?}: {output:?}");
     json_lines(&output.stdout)
@@ -47,7 +48,7 @@ pub(crate) fn contains(value: &Value, recorded: &Value) -> bool {
     }
 }
 
-fn token(lease: &Value) -> u64 {
+pub(super) fn token(lease: &Value) -> u64 {
     lease["token"].as_str().unwrap().parse().unwrap()
 }
 

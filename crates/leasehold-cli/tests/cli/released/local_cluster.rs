@@ -7,7 +7,11 @@ use crate::harness::{Process, json_lines, leasehold, wait_for};
 
 #[test]
 fn local_cluster_keeps_its_lease_the_run_of_its_job_and_its_tokens() {
-    let (dir, recorded) = unpack("0.1.8", "local", &["local/data"]);
+    ["0.1.8", "0.2.0"].into_iter().for_each(check_local_cluster);
+}
+
+fn check_local_cluster(release: &str) {
+    let (dir, recorded) = unpack(release, "local", &["local/data"]);
     let directory = dir.path().join("local");
     let local = |command: &str, args: &[&str]| {
         let mut command = leasehold(&[command, "--local"]);

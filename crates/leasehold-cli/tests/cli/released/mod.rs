@@ -1,7 +1,9 @@
 //! What the last release accepts and prints, and what every release has stored. An entry of a list may go only if the
 //! manual of the last release doesn't show it, or the changelog has its upgrade step. Recorded data never goes.
 
+mod authority;
 pub(crate) mod data_directory;
+mod end_of_log;
 mod exit_codes;
 mod flags;
 mod http;

@@ -26,7 +26,7 @@ pub(super) fn unpack(release: &str, name: &str, data_dirs: &[&str]) -> (TempDir,
 
     // No document shows this key, which repeats `lock_delay`.
     let mut reports: Value = fs::read_to_string(recording.with_extension("json")).unwrap().parse().unwrap();
-    for report in reports["names"].as_array_mut().unwrap() {
+    for report in reports["names"].as_array_mut().into_iter().flatten() {
         report.as_object_mut().unwrap().remove("closed");
     }
     (dir, reports)

@@ -1,11 +1,14 @@
-//! Clusters of three founders that were stopped for their upgrade, one for each released format.
+//! Clusters that were stopped for their upgrade: three founders for each released format, a founder with two joiners, and a
+//! fleet of mixed storage.
 //!
 //! The agents run in this process, on a network of their own, because the directories list addresses that other processes
 //! may have now.
 
+use std::time::Duration;
+
 use futures_util::future::join_all;
 use leasehold::{
-    Agent,
+    Agent, AgentBuilder,
     http::json,
     settings::{InProcessNetwork, Timing},
 };
@@ -17,7 +20,7 @@ use super::{data_directory::contains, recording::unpack};
 use crate::harness::{TIMEOUT, wait_for};
 
 /// With their formats.
-const RELEASES: [(&str, u8); 3] = [("0.1.0", 1), ("0.1.2", 4), ("0.1.8", 5)];
+const RELEASES: [(&str, u8); 4] = [("0.1.0", 1), ("0.1.2", 4), ("0.1.8", 5), ("0.2.0", 6)];
 const LAST_RELEASED_FORMAT: u8 = RELEASES[RELEASES.len() - 1].1;
 const MEMBERS: [&str; 3] = ["agent-0", "agent-1", "agent-2"];
 
@@ -33,7 +36,11 @@ struct Cluster {
 
 impl Cluster {
     fn stopped(release: &str) -> Self {
-        let (dir, recorded) = unpack(release, "cluster", &MEMBERS);
+        Self::recorded(release, "cluster", &MEMBERS)
+    }
+
+    fn recorded(release: &str, recording: &str, data_dirs: &[&str]) -> Self {
+        let (dir, recorded) = unpack(release, recording, data_dirs);
         let late = recorded["names"].as_array().unwrap().last().unwrap();
         let last_token = late["token"].as_str().unwrap().parse().unwrap();
         let (network, runtime) = (InProcessNetwork::new(1), Runtime::new().unwrap());
@@ -45,13 +52,21 @@ impl Cluster {
     }
 
     fn start(&mut self, members: &[&str]) {
+        self.start_with(members, |builder, _, addresses| builder.founders(addresses));
+    }
+
+    /// `add_list` gets the name of the agent, and the addresses of all members.
+    fn start_with(
+        &mut self,
+        members: &[&str],
+        add_list: impl Fn(AgentBuilder, &str, [&str; 3]) -> AgentBuilder,
+    ) {
         let address = |member: &str| self.recorded_status(member)["address"].as_str().unwrap();
         let starts = members.iter().map(|&member| {
-            Agent::builder(member)
+            add_list(Agent::builder(member), member, MEMBERS.map(address))
                 .listen(address(member))
                 .network(&self.network)
                 .timing(Timing::default())
-                .founders(MEMBERS.map(address))
                 .data_dir(self.dir.path().join(member))
                 .start_within(TIMEOUT)
                 .start()
@@ -128,5 +143,32 @@ fn stopped_cluster_starts_without_one_member_and_keeps_its_format_until_that_ret
             cluster.check();
             cluster.stop();
         }
+    }
+}
+
+#[test]
+fn founder_and_its_joiners_start_with_all_they_had() {
+    let mut cluster = Cluster::recorded("0.2.0", "joiners", &MEMBERS);
+    for _ in 0..2 {
+        cluster.start_with(&MEMBERS, |builder, member, [founder, ..]| match member {
+            "agent-0" => builder.founders([founder]),
+            _ => builder.join([founder]),
+        });
+        cluster.wait_for_new_format();
+        cluster.check();
+        cluster.stop();
+    }
+}
+
+#[test]
+fn durable_voters_of_a_mixed_fleet_start_with_all_they_had() {
+    let durable = &MEMBERS[..2];
+    let mut cluster = Cluster::recorded("0.2.0", "mixed", durable);
+    for _ in 0..2 {
+        cluster.start_with(durable, |builder, _, addresses| {
+            builder.discover(addresses).expect(3).ttl_max(Duration::from_hours(24)).danger_holders_gone()
+        });
+        cluster.check();
+        cluster.stop();
     }
 }

@@ -17,23 +17,22 @@ def version(artifact: dict[str, Any]) -> list[int]:
     return [int(number) for number in re.findall(r"\d+", text)]
 
 
-def libraries(build: str) -> dict[str, Path]:
-    """The file of each library, by its name. Builds the missing ones."""
+def compiler_arguments(build: str, without: str | None = None) -> list[str]:
+    """The arguments with which rustc and rustdoc find the libraries of this build. Builds the missing ones."""
     program, subcommand, *arguments = build.split()
     command = [program, subcommand, "--message-format=json-render-diagnostics", *arguments]
     messages = map(json.loads, subprocess.check_output(command, cwd=ROOT).splitlines())
     artifacts = [message for message in messages if "filenames" in message and not message["profile"]["test"]]
     files = {}
+    folders = set()
     # If there are two versions of a library, the later one counts.
     for artifact in sorted(artifacts, key=version):
         kind = artifact["target"]["kind"]
         # The libraries of macros and build scripts have no debug assertions.
         if kind == ["proc-macro"] or ({"lib", "rlib"} & {*kind} and artifact["profile"]["debug_assertions"]):
             files[artifact["target"]["name"]] = Path(artifact["filenames"][0])
-    return files
+            # Each library has its own folder, and other libraries may need the earlier version.
+            folders.add(Path(artifact["filenames"][0]).parent)
 
-
-def compiler_arguments(files: dict[str, Path]) -> list[str]:
-    """The arguments with which rustc and rustdoc find these libraries."""
-    folders = [f"-Ldependency={folder}" for folder in {file.parent for file in files.values()}]
-    return folders + [f"--extern={name}={file}" for name, file in files.items()]
+    named = [f"--extern={name}={file}" for name, file in files.items() if name != without]
+    return [f"-Ldependency={folder}" for folder in folders] + named

@@ -7,7 +7,7 @@ first command in its source, and the second in today's:
         -- -Z unstable-options --output-format json
     python3 .ci/record_interface.py target/doc/leasehold.json VERSION
 
-rustdoc's JSON changes with the compiler: this script reads that of Rust 1.95. Its output suits every compiler.
+rustdoc's JSON changes with the compiler: this script reads that of Rust 1.100.
 """
 
 import json

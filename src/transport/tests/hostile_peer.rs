@@ -283,14 +283,14 @@ async fn responses_fail_when_a_client_does_not_read_them() {
 async fn caller_with_a_newer_protocol_version_is_rejected() {
     let server = server(TestHandler::new(), fast_settings()).await;
     let mut hello = handshake::encode_hello(&client(), ConnectionClass::Control);
-    hello[9..13].copy_from_slice(&[7, 0, 9, 0]);
+    hello[9..13].copy_from_slice(&[70, 0, 90, 0]);
     let mut stream = connect(&server).await;
     stream.write_all(&hello).await.unwrap();
     let received = read_until_closed(&mut stream).await;
     let (header, body) = handshake::HandshakeHeader::split(&received).unwrap();
     let reason = handshake::check_reply(&client(), &header, body).unwrap_err();
     assert!(matches!(reason, NotSentReason::Rejected { code: RejectionCode::Version, .. }), "{reason}");
-    assert!(reason.to_string().contains("7 to 9"), "{reason}");
+    assert!(reason.to_string().contains("70 to 90"), "{reason}");
 }
 
 #[tokio::test]

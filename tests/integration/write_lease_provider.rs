@@ -333,19 +333,20 @@ fn errors_of_providers_keep_their_text() {
         let text = std::str::from_utf8(bytes)?.strip_prefix('#').ok_or("no number")?;
         Ok(u8::try_from(text.parse::<u64>()?)?)
     }
+    let not_utf8 = vec![0xff];
     for (bytes, text) in [
-        (&b""[..], "failed to fill whole buffer"),
-        (b"\xff", "invalid utf-8"),
-        (b"7", "no number"),
-        (b"#x", "invalid digit"),
-        (b"#256", "out of range"),
+        (&b""[..], std::io::Read::read_exact(&mut &b""[..], &mut [0]).unwrap_err().to_string()),
+        (&not_utf8, std::str::from_utf8(&not_utf8).unwrap_err().to_string()),
+        (b"7", "no number".to_owned()),
+        (b"#x", "x".parse::<u64>().unwrap_err().to_string()),
+        (b"#256", u8::try_from(256_u64).unwrap_err().to_string()),
     ] {
         let error = number(bytes).unwrap_err();
-        assert!(matches!(error, Error::Provider(_)) && error.to_string().contains(text), "{error}");
+        assert!(matches!(error, Error::Provider(_)) && error.to_string() == text, "{error}");
     }
     assert!(matches!(number(b""), Err(Error::Provider(error)) if error.is::<std::io::Error>()));
     assert!(io().unwrap_err().to_string().starts_with("No such file"));
-    assert_eq!(boxed().unwrap_err().to_string(), "invalid digit found in string");
+    assert_eq!(boxed().unwrap_err().to_string(), "x".parse::<u8>().unwrap_err().to_string());
     assert_eq!(Error::provider("held").to_string(), "held");
 }
 

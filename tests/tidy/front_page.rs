@@ -1,4 +1,4 @@
-//! The front page of the documentation is short, and hides nothing that no module shows.
+//! The front page of the documentation is short, and hides no type.
 
 use std::collections::BTreeSet;
 
@@ -24,11 +24,8 @@ fn reexported_types(path: &str) -> (BTreeSet<String>, BTreeSet<String>) {
 }
 
 #[test]
-fn front_page_has_few_types_and_all_others_are_in_a_module() {
+fn front_page_has_few_types_and_hides_none() {
     let (shown, hidden) = reexported_types("src/lib.rs");
-    let (grouped, _) = reexported_types("src/interface/groups.rs");
     assert!(shown.contains("Agent") && shown.len() <= TYPES_MAX, "{shown:?}");
-    assert!(hidden.contains("Access"), "the search is broken: {hidden:?}");
-    let missing: Vec<_> = hidden.difference(&grouped).collect();
-    assert!(missing.is_empty(), "add these to a module in src/interface/groups.rs: {missing:?}");
+    assert!(hidden.is_empty(), "export these from a module in src/interface/groups.rs: {hidden:?}");
 }

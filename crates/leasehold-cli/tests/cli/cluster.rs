@@ -92,7 +92,7 @@ fn leases_and_queues_survive_a_restart_of_all_agents() {
     assert_eq!(next_token, third_token + 1);
 }
 
-fn remove_time_left(report: &mut serde_json::Value) {
+pub(crate) fn remove_time_left(report: &mut serde_json::Value) {
     if let Some(fields) = report.as_object_mut() {
         fields.remove("expires_in_ms");
         fields.values_mut().for_each(remove_time_left);

@@ -5,7 +5,10 @@ use std::{fs, path::Path};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::harness::{Process, command, leasehold};
+use crate::{
+    cluster::remove_time_left,
+    harness::{Process, command, leasehold},
+};
 
 const RECORDINGS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/released");
 
@@ -29,5 +32,6 @@ pub(super) fn unpack(release: &str, name: &str, data_dirs: &[&str]) -> (TempDir,
     for report in reports["names"].as_array_mut().into_iter().flatten() {
         report.as_object_mut().unwrap().remove("closed");
     }
+    remove_time_left(&mut reports);
     (dir, reports)
 }

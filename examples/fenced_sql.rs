@@ -6,6 +6,8 @@
 //! echo 50 | cargo run --features postgres --example fenced_sql -- postgresql://app@localhost/bank
 //! ```
 //!
+//! It refuses a database without the table `fence`, and prints the statement that creates it.
+//!
 //! Your own program needs the crate `tokio-postgres`, and no feature of leasehold.
 
 #![allow(
@@ -24,9 +26,6 @@ type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
 const CREATE_TABLE: &str =
     "CREATE TABLE IF NOT EXISTS fence (name TEXT PRIMARY KEY, token BIGINT NOT NULL, writes BIGINT NOT NULL)";
-const AWAIT_CREATION: &str = "SELECT pg_advisory_xact_lock(hashtextextended('CREATE TABLE fence', 0))";
-const HAS_TABLE_IN_ANY_SCHEMA: &str =
-    "SELECT 1 FROM pg_class WHERE relname = 'fence' AND relkind IN ('r', 'p') AND relpersistence <> 't'";
 const ADD_ROW: &str =
     "INSERT INTO fence (name, token, writes) VALUES ($1, 0, 0) ON CONFLICT (name) DO NOTHING";
 const OPEN: &str = "UPDATE fence SET token = $2, writes = writes + 1 WHERE name = $1 AND token <= $2";
@@ -48,15 +47,16 @@ impl SqlFence {
     async fn open(database: &mut Client, lease: &Lease) -> Result<Self> {
         let fence = Self { name: lease.name().as_str().to_owned(), token: lease.token().get().try_into()? };
 
-        // Even with `IF NOT EXISTS`, the statement needs the right to create tables.
+        // A new table would admit every token, and the real one may be in another schema, or was dropped.
         if !has_table(database, "fence").await? {
-            create_fence_table(database).await?;
+            let remedy = format!("add its schema to `search_path`, or run `{CREATE_TABLE}` in a migration");
+            return Err(format!("this connection finds no table `fence`; all writers need the same one, so {remedy}").into());
         }
 
         loop {
             lease.check()?;
             match fence.store_token(database).await {
-                Ok(true) => return Ok(fence),
+                Ok(true) => break,
                 Ok(false) => return Err(fence.stale()),
                 // No limit ends the session of a holder that is paused inside `COPY`.
                 Err(error) if error.code() == Some(&SqlState::LOCK_NOT_AVAILABLE) => {
@@ -65,6 +65,10 @@ impl SqlFence {
                 Err(error) => return Err(error.into()),
             }
         }
+
+        // The row may have been deleted, with the token of a successor. A lease that is still valid has had none.
+        lease.check()?;
+        Ok(fence)
     }
 
     async fn store_token(&self, database: &mut Client) -> std::result::Result<bool, tokio_postgres::Error> {
@@ -91,24 +95,6 @@ impl SqlFence {
     fn stale(&self) -> Box<dyn Error> {
         format!("token {} is stale: the fence has a later holder, or was reset", self.token).into()
     }
-}
-
-/// Two search paths can reach the same data. With a table `fence` each, neither writer would refuse the other.
-async fn create_fence_table(database: &mut Client) -> Result<()> {
-    let transaction =
-        database.build_transaction().isolation_level(IsolationLevel::ReadCommitted).start().await?;
-    transaction.batch_execute(AWAIT_CREATION).await?;
-    if transaction.query(HAS_TABLE_IN_ANY_SCHEMA, &[]).await?.is_empty() {
-        transaction.batch_execute(CREATE_TABLE).await?;
-    }
-    transaction.commit().await?;
-
-    if has_table(database, "fence").await? {
-        return Ok(());
-    }
-    let remedy =
-        format!("add that schema to `search_path`, or for a tenant with separate data, run `{CREATE_TABLE}`");
-    Err(format!("the table `fence` is in a schema that this connection doesn't find; {remedy}").into())
 }
 
 async fn has_table(database: &Client, table: &str) -> Result<bool> {

@@ -42,6 +42,7 @@ from processes import clean_environment
 TTL_SECONDS = 60
 JOB_PERIOD_SECONDS = 3600
 ACQUIRES_AT_ONCE = 500
+FENCE_TABLE = "CREATE TABLE IF NOT EXISTS fence (name TEXT PRIMARY KEY, token BIGINT NOT NULL, writes BIGINT NOT NULL)"
 
 # A waiter of Redis can only ask again.
 REDIS_POLL_SECONDS = 0.001
@@ -290,6 +291,7 @@ class Threads(Python):
 
         url = f"postgresql://test@{os.environ['LEASEHOLD_POSTGRES']}/postgres?sslmode=disable"
         with psycopg.connect(url, autocommit=True) as database, self.lock(request) as lease:
+            database.execute(FENCE_TABLE)
             fence = leasehold.SqlFence.open(database, lease)
             yield partial(timed, transaction)
 

@@ -6,11 +6,11 @@ from contextlib import ExitStack, closing, contextmanager
 from functools import cache, partial
 
 import pytest
-from databases import DATABASES, MariaDB, PostgreSQL
+from databases import DATABASES, PostgreSQL
 from leasehold import SqlFence
 from orders import NEW_TOKEN
 from sql_stores import NAME
-from sql_users import WAYS, Driver
+from sql_users import WAYS, SqlAlchemy
 
 WRITE = "UPDATE account SET balance = balance + 1"
 
@@ -20,12 +20,12 @@ def database_of(kind):
     return kind()
 
 
-def can_admit(kind, user, _driver):
-    return not (issubclass(kind, MariaDB) and user is Driver)
+def can_admit(_kind, user, _driver):
+    return user is not None and issubclass(user, SqlAlchemy)
 
 
 class Bank(ExitStack):
-    """A database with an account and no fence. `other` is a connection with autocommit."""
+    """A database with an account and an empty table `fence`. `other` is a connection with autocommit."""
 
     def __init__(self, kind, user=None, driver=None):
         super().__init__()
@@ -36,6 +36,13 @@ class Bank(ExitStack):
         self.execute = partial(self.database.execute, self.other)
         self.run("DROP TABLE IF EXISTS fence", "DROP TABLE IF EXISTS account")
         self.run("CREATE TABLE account (id INTEGER PRIMARY KEY, balance INTEGER)", "INSERT INTO account VALUES (1, 0)")
+        self.create_fence()
+
+    def create_fence(self):
+        self.run(self.database.SET_UP[0])
+
+    def drop_fence(self):
+        self.run("DROP TABLE fence")
 
     def run(self, *statements):
         for statement in statements:

@@ -1,21 +1,19 @@
-"""`SqlFence.admit` in a transaction that ends before its framework commits."""
+"""`SqlFence.admit` in a transaction that ends before SQLAlchemy commits, and what gets no `admit`."""
 
 from contextlib import nullcontext, suppress
 
 import pytest
 from databases import IS_FULL, MariaDB, PostgreSQL, SQLite
 from leasehold import Rejected, SqlFence, UnknownEffect
-from orders import NEW_TOKEN, OLD_TOKEN, PATIENCE_SECONDS
+from orders import NEW_TOKEN, OLD_TOKEN
 from sql_bank import WRITE, can_admit, on
 from sql_stores import NAME, RollBack
-from sql_users import WAYS, Django, DjangoWithoutAutocommit, Driver, Session
+from sql_users import WAYS, Django, Session
 
 INSERT = "INSERT INTO account VALUES (2, 10)"
 
 
 def driver_of(user):
-    if isinstance(user, Django):
-        return user.connection.connection
     connection = user.connection.connection() if isinstance(user, Session) else user.connection
     return connection.connection.dbapi_connection
 
@@ -32,7 +30,7 @@ def end_transaction(bank, user, how):
 
 
 @on([way for way in WAYS if not can_admit(*way)])
-def test_bare_connection_to_mysql_is_sent_to_transaction(bank):
+def test_connection_without_a_hook_before_the_commit_is_sent_to_transaction(bank):
     user = bank.user()
     fence = SqlFence.open(user.connection, NAME, OLD_TOKEN)
     with pytest.raises(Rejected, match=r"fence\.transaction"):
@@ -44,9 +42,8 @@ def test_bare_connection_to_mysql_is_sent_to_transaction(bank):
 
 
 if IS_FULL:
-    FRAMEWORKS = [way for way in WAYS if way[1] is not Driver]
+    FRAMEWORKS = [way for way in WAYS if can_admit(*way)]
     each_framework = on(FRAMEWORKS)
-    on_django = on([way for way in WAYS if way[1] is Django])
 
     @each_framework
     @pytest.mark.parametrize("how", ["statement", "driver", "chain"])
@@ -107,32 +104,19 @@ if IS_FULL:
                 user.execute(WRITE)
                 session = driver_of(user).thread_id()
                 bank.run(f"KILL {session}")
-                replace_session(user)
+                driver_of(user).close()
+                driver_of(user).connect()
                 user.execute(INSERT)
         assert bank.balance() == 0
-
-    def replace_session(user):
-        if isinstance(user, Django):
-            # As a pool in the backend does it, behind Django's back.
-            driver = user.connection.get_new_connection(user.connection.get_connection_params())
-            user.connection.connection = driver
-        else:
-            driver_of(user).close()
-            driver_of(user).connect()
 
     @on([way for way in FRAMEWORKS if way[0] is PostgreSQL])
     def test_rollback_to_an_earlier_savepoint_is_noticed(bank):
         user = bank.user()
         fence = SqlFence.open(user.connection, NAME, OLD_TOKEN)
-        nested = user.connection.begin_nested if hasattr(user, "engine") else lambda: Django.transaction(user)
         with pytest.raises(UnknownEffect), user.transaction():
-            with suppress(RollBack), nested():
+            with suppress(RollBack), user.connection.begin_nested():
                 fence.admit(user.connection)
                 raise RollBack
-
-            # Django has locked the row again by now.
-            if isinstance(user, Django):
-                user.execute("COMMIT")
             SqlFence.open(bank.other, NAME, NEW_TOKEN)
             user.execute(INSERT)
         assert bank.balance() == 0
@@ -145,7 +129,7 @@ if IS_FULL:
             user.execute("UPDATE public.account SET balance = 1")
         assert bank.balance() == 1
 
-    @on([way for way in FRAMEWORKS if way[1] is not DjangoWithoutAutocommit])
+    @each_framework
     @pytest.mark.parametrize("has_successor", [False, True])
     def test_commit_reports_an_admission_that_the_last_statement_has_ended(bank, has_successor):
         user = bank.user()
@@ -157,36 +141,37 @@ if IS_FULL:
                 SqlFence.open(bank.other, NAME, NEW_TOKEN)
         assert bank.balance() == 1
 
-    @on_django
-    @pytest.mark.parametrize("closes", [False, True])
-    def test_django_refuses_to_reconnect_inside_an_admitted_block(bank, closes):
+    @on([way for way in FRAMEWORKS if way[0] is not SQLite])
+    def test_earlier_snapshot_admits_no_stale_token(bank):
         user = bank.user()
         fence = SqlFence.open(user.connection, NAME, OLD_TOKEN)
-        with pytest.raises(UnknownEffect, match="replaced"), bank.admitted(fence, user):
-            user.execute(WRITE)
-            (user.connection if closes else driver_of(user)).close()
-            user.connection.connect()
+        with pytest.raises(Exception, match="is stale|could not serialize"), user.transaction():
+            user.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
+            user.execute("SELECT * FROM fence")
+            SqlFence.open(bank.other, NAME, NEW_TOKEN)
+            fence.admit(user.connection)
+
+    on_django = [way for way in WAYS if issubclass(way[1], Django)]
+
+    @on([way for way in on_django if issubclass(way[0], MariaDB)])
+    def test_django_commits_no_write_after_a_procedure_has_ended_the_transaction(bank):
+        user = bank.user()
+        bank.run("DROP PROCEDURE IF EXISTS finish", "CREATE PROCEDURE finish() COMMIT")
+        fence = SqlFence.open(user.connection, NAME, OLD_TOKEN)
+        with pytest.raises(UnknownEffect), fence.transaction(user.connection):
+            with user.connection.cursor() as cursor:
+                cursor.callproc("finish")
+            SqlFence.open(bank.other, NAME, NEW_TOKEN)
             user.execute(INSERT)
         assert bank.balance() == 0
 
-        # Between blocks, as at the end of a request, that is fine.
-        with suppress(RollBack), bank.admitted(fence, user):
-            raise RollBack
-        user.connection.close()
-        with bank.admitted(fence, user):
-            user.execute(WRITE)
-        assert bank.balance() == 1
-
-    @on([way for way in WAYS if way[1] in (Django, DjangoWithoutAutocommit) and way[0] is MariaDB])
-    def test_django_locks_the_row_again_after_truncate(bank):
+    @on(on_django)
+    @pytest.mark.parametrize("closes", [False, True])
+    def test_django_commits_nothing_after_it_reconnects_inside_a_block(bank, closes):
         user = bank.user()
         fence = SqlFence.open(user.connection, NAME, OLD_TOKEN)
-        with user.transaction():
-            # The end of this block must remove its own wrapper, and not that of the fence.
-            with user.connection.execute_wrapper(lambda execute, *arguments: execute(*arguments)):
-                fence.admit(user.connection)
-            user.execute("TRUNCATE account")
-            user.execute(INSERT)
-            opening = bank.open_behind_lock(bank.connect())
-        opening.result(PATIENCE_SECONDS)
-        assert bank.balance() == 10
+        with pytest.raises(UnknownEffect, match="replaced"), fence.transaction(user.connection):
+            user.execute(WRITE)
+            (user.connection if closes else user.connection.connection).close()
+            user.connection.connect()
+        assert bank.balance() == 0

@@ -29,8 +29,10 @@ each_asyncio_driver = pytest.mark.parametrize(
 )
 
 if IS_FULL:
-    from alembic import autogenerate, migration
+    import sqlalchemy
+    from alembic import autogenerate, migration, operations
     from sqlalchemy import URL, MetaData, NullPool, exc, orm, text
+    from sqlalchemy.dialects import mysql
     from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
     each_session = on([way for way in WAYS if way[1] is Session])
@@ -97,13 +99,29 @@ if IS_FULL:
             SqlFence.open(pooled, NAME, OLD_TOKEN)
         assert (bank.balance(), bank.tokens()) == (0, [OLD_TOKEN])
 
-    @on([(SQLite, SqlAlchemy, "sqlite3")])
-    def test_option_of_the_manual_keeps_the_table_from_alembic(bank):
-        SqlFence.open(bank.other, NAME, OLD_TOKEN)
-        options = eval(f"dict({manual.span('include_name')})")
-        context = migration.MigrationContext.configure(bank.user().connection, opts=options)
-        changes = autogenerate.compare_metadata(context, MetaData())
-        assert [(change, table.name) for change, table in changes] == [("remove_table", "account")]
+    @on([way for way in WAYS if way[1] is SqlAlchemy])
+    @pytest.mark.parametrize("has_table", [False, True])
+    def test_alembic_creates_and_keeps_the_table_of_the_manual(bank, has_table):
+        if not has_table:
+            bank.drop_fence()
+        bank.run("DROP TABLE account")
+        metadata = MetaData()
+        exec(manual.block("import sqlalchemy"), {"metadata": metadata})
+
+        # The second migration finds a token.
+        connection = bank.user().connection
+        for _ in range(2):
+            with connection.begin():
+                context = migration.MigrationContext.configure(connection)
+                steps = autogenerate.produce_migrations(context, metadata).upgrade_ops
+                script = autogenerate.render_python_code(steps, migration_context=context)
+                names = {"op": operations.Operations(context), "sa": sqlalchemy, "mysql": mysql}
+                exec(f"def upgrade():\n    {script}\nupgrade()", names)
+            SqlFence.open(connection, NAME, NEW_TOKEN)
+
+        assert steps.is_empty()
+        with pytest.raises(StaleToken):
+            SqlFence.open(connection, NAME, OLD_TOKEN)
 
     def async_engine(bank, driver, **options):
         server = {} if isinstance(bank.database, SQLite) else {"username": "test", **bank.database.address}

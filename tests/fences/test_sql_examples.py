@@ -11,7 +11,7 @@ import manual
 import psycopg
 import pytest
 from databases import IS_FULL, PostgreSQL
-from leasehold import SqlFence, StaleToken, _sql_statements
+from leasehold import SqlFence, StaleToken
 from object_users import EXAMPLES, ROOT
 from orders import NEW_TOKEN, OLD_TOKEN, PATIENCE_SECONDS
 from sql_stores import ADMIT, UPDATE_FENCE
@@ -42,8 +42,7 @@ def test_partitioned_table_counts_a_payment_once(tmp_path):
 def test_rust_example_has_the_statements_of_the_manual():
     source = (ROOT / "examples/fenced_sql.rs").read_text().replace("$1", ":name").replace("$2", ":token")
     limits = [statement for statement in manual.statements("-- PostgreSQL") if statement != "COMMIT"]
-    set_up = [*PostgreSQL.SET_UP, _sql_statements.AWAIT_CREATION, _sql_statements.HAS_TABLE_IN_ANY_SCHEMA]
-    for statement in [*set_up, UPDATE_FENCE, ADMIT, manual.block("SELECT pg_terminate"), *limits]:
+    for statement in [*PostgreSQL.SET_UP, UPDATE_FENCE, ADMIT, manual.block("SELECT pg_terminate"), *limits]:
         assert " ".join(statement.split()) in " ".join(source.split())
 
 
@@ -52,6 +51,7 @@ if IS_FULL:
     def test_rust_example_takes_over_from_a_paused_holder(tmp_path):
         database = PostgreSQL()
         with closing(database.connect()) as paused, closing(database.connect()) as other:
+            other.execute(PostgreSQL.SET_UP[0])
             old = SqlFence.open(other, "account", 1)
             other.execute("CREATE TABLE entry (number INTEGER)")
             with pytest.raises(psycopg.OperationalError), old.transaction(paused):
@@ -77,7 +77,7 @@ if IS_FULL:
                 assert "is stale" in program.communicate("7\n", PATIENCE_SECONDS)[0]
             assert other.execute("SELECT balance FROM account").fetchall() == [(1,)]
 
-    def test_rust_example_creates_no_second_table(tmp_path):
+    def test_rust_example_creates_no_table(tmp_path):
         database = PostgreSQL()
         with closing(database.connect()) as service:
             url = f"postgresql://test@127.0.0.1:{service.info.port}/{database.name}"
@@ -90,12 +90,12 @@ if IS_FULL:
                 text=True,
                 timeout=PATIENCE_SECONDS,
             )
-            assert run().returncode == 0
-
-            service.execute("CREATE SCHEMA shop; ALTER TABLE fence SET SCHEMA shop")
             refused = run()
-            assert refused.returncode == 1 and "search_path" in refused.stderr
-            assert service.execute("SELECT FROM pg_tables WHERE tablename = 'fence'").rowcount == 1
+            assert refused.returncode == 1 and PostgreSQL.SET_UP[0] in refused.stderr
+            assert service.execute("SELECT FROM pg_tables WHERE tablename = 'fence'").rowcount == 0
+
+            service.execute(PostgreSQL.SET_UP[0])
+            assert run().returncode == 0
 
     def test_rust_example_needs_no_right_to_create_tables(tmp_path):
         database = PostgreSQL()

@@ -10,7 +10,7 @@ import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import nullcontext, suppress
+from contextlib import closing, nullcontext, suppress
 
 import manual
 import psycopg
@@ -19,7 +19,7 @@ import pytest
 from databases import DATABASES, MariaDB, MySQL, PostgreSQL, SQLite
 from leasehold import Rejected, SqlFence, StaleToken, Unavailable, UnknownEffect, _sql_statements
 from orders import NEW_TOKEN, OLD_TOKEN, PATIENCE_SECONDS
-from sql_bank import WRITE, can_admit, each_database, each_way, on, on_postgresql
+from sql_bank import WRITE, each_database, each_way, on, on_postgresql
 from sql_stores import ADMIT, NAME, OLD_SET_UP, OLD_UPDATE_FENCE, UPDATE_FENCE, RollBack
 from sql_users import WAYS, Driver, SqlAlchemy
 
@@ -85,7 +85,7 @@ def test_work_of_the_caller_is_neither_committed_nor_rolled_back(bank):
 def test_autocommit_needs_a_transaction(bank):
     user = bank.user(autocommit=True)
     fence = SqlFence.open(bank.other, NAME, OLD_TOKEN)
-    with pytest.raises(Rejected, match="protect nothing" if bank.can_admit else "bare connection"):
+    with pytest.raises(Rejected, match="protect nothing" if bank.can_admit else "only for SQLAlchemy"):
         fence.admit(user.connection)
 
     # With autocommit, a transaction of SQLAlchemy is none for the database.
@@ -121,17 +121,6 @@ def test_other_name_with_the_same_token_does_not_wait(bank):
         with SqlFence.open(bank.other, "b", 1).transaction(bank.other):
             bank.run(WRITE)
         assert bank.balance() == 1
-
-
-@on([way for way in WAYS if way[0] is not SQLite and can_admit(*way)])
-def test_earlier_snapshot_admits_no_stale_token(bank):
-    user = bank.user()
-    fence = SqlFence.open(user.connection, NAME, OLD_TOKEN)
-    with pytest.raises(Exception, match="is stale|could not serialize"), user.transaction():
-        user.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
-        user.execute("SELECT * FROM fence")
-        SqlFence.open(bank.other, NAME, NEW_TOKEN)
-        fence.admit(user.connection)
 
 
 @each_way
@@ -234,7 +223,7 @@ def test_deleted_row_is_no_lost_lease(bank):
 def test_holder_notices_that_its_row_was_reset(bank):
     user = bank.user()
     fence = SqlFence.open(user.connection, NAME, NEW_TOKEN)
-    bank.run("DROP TABLE fence")
+    bank.run("DELETE FROM fence")
     SqlFence.open(bank.other, NAME, OLD_TOKEN)
 
     with pytest.raises(Rejected, match="was reset"), fence.transaction(user.connection):
@@ -244,8 +233,29 @@ def test_holder_notices_that_its_row_was_reset(bank):
     assert bank.tokens() == [OLD_TOKEN]
 
 
+@each_way
+def test_missing_table_is_refused_with_the_statement_that_creates_it(bank):
+    user = bank.user()
+    bank.drop_fence()
+    for _ in range(2):
+        with pytest.raises(Rejected, match="all writers need one and the same table") as refusal:
+            SqlFence.open(user.connection, NAME, OLD_TOKEN)
+
+    bank.run(re.search("`(CREATE.*?)`", str(refusal.value))[1])
+    SqlFence.open(user.connection, NAME, OLD_TOKEN)
+    assert bank.tokens() == [OLD_TOKEN]
+
+
+@on([(kind,) for kind in DATABASES if issubclass(kind, MariaDB)])
+def test_writer_in_a_second_database_is_refused(bank):
+    job = bank.enter_context(closing(type(bank.database)().connect()))
+    with pytest.raises(Rejected, match="connect to that database"):
+        SqlFence.open(job, NAME, NEW_TOKEN)
+    assert bank.database.execute(job, "SHOW TABLES").fetchall() == ()
+
+
 @each_database
-def test_holders_create_the_table_at_the_same_time(bank):
+def test_holders_add_their_rows_at_the_same_time(bank):
     connections = [bank.connect() for _ in range(6)]
     start = threading.Barrier(len(connections))
 
@@ -265,6 +275,7 @@ def test_upgrade_forgets_no_token(bank):
         return bank.execute(OLD_UPDATE_FENCE, token=token).rowcount > 0
 
     # The set-up has run three times.
+    bank.drop_fence()
     bank.run(*OLD_SET_UP, OLD_SET_UP[1])
     assert admits_old_writer(7)
     bank.run(OLD_SET_UP[1])
@@ -294,6 +305,7 @@ def test_upgrade_forgets_no_token(bank):
 
 @each_database
 def test_unfinished_upgrade_is_refused(bank):
+    bank.drop_fence()
     bank.run(*OLD_SET_UP, "UPDATE fence SET token = 9", OLD_SET_UP[1], bank.database.UPGRADE[0])
     bank.run("CREATE INDEX plain ON fence (name)", "CREATE UNIQUE INDEX wide ON fence (name, token)")
     if not isinstance(bank.database, MariaDB):
@@ -306,6 +318,7 @@ def test_unfinished_upgrade_is_refused(bank):
 
 @each_database
 def test_old_writer_runs_during_the_upgrade(bank):
+    bank.drop_fence()
     bank.run(*OLD_SET_UP)
     writer = bank.connect()
     thread = ThreadPoolExecutor(1)
@@ -321,6 +334,7 @@ def test_old_writer_runs_during_the_upgrade(bank):
 @each_database
 def test_table_with_its_own_key_gets_names(bank):
     text = "VARBINARY(512)" if isinstance(bank.database, MariaDB) else "TEXT"
+    bank.drop_fence()
     bank.run(
         "CREATE TABLE fence (id VARCHAR(50) NOT NULL PRIMARY KEY, token BIGINT NOT NULL, writes BIGINT NOT NULL)",
         "INSERT INTO fence VALUES (:name, 7, 0)",
@@ -337,6 +351,7 @@ def test_table_with_its_own_key_gets_names(bank):
     "change", [("VARBINARY", "VARCHAR"), ("512", "50"), ("PRIMARY KEY", ""), ("InnoDB", "MyISAM")], ids=str
 )
 def test_unsafe_table_is_refused(bank, change):
+    bank.drop_fence()
     bank.run(bank.database.SET_UP[0].replace(*change))
     with pytest.raises(Rejected, match="VARBINARY"):
         SqlFence.open(bank.other, NAME, OLD_TOKEN)
@@ -349,6 +364,8 @@ def test_table_suits_replication(bank):
     else:
         bank.run("CREATE PUBLICATION everything FOR ALL TABLES")
         bank.callback(bank.run, "DROP PUBLICATION everything")
+    bank.drop_fence()
+    bank.create_fence()
     SqlFence.open(bank.other, NAME, OLD_TOKEN)
     assert bank.tokens() == [OLD_TOKEN]
 
@@ -367,8 +384,7 @@ def test_successor_ends_the_session_of_a_paused_holder(bank, place):
     savepoint = old.transaction() if "savepoint" in place else nullcontext()
     with SqlFence.open(bank.other, "bystander", 1).transaction(bank.other):
         # PgBouncer adds an error of its own, and psycopg raises `ValueError` for two answers to a `COPY`.
-        with pytest.raises((psycopg.OperationalError, ValueError)), old.transaction(), savepoint:
-            fence.admit(old)
+        with pytest.raises((psycopg.OperationalError, ValueError)), fence.transaction(old), savepoint:
             if place == "executemany":
                 old.cursor().executemany("INSERT INTO account VALUES (%s, %s)", rows())
             else:
@@ -385,9 +401,11 @@ def test_one_eviction_takes_over_from_many_paused_threads(bank):
 import threading, leasehold, psycopg
 connections = [psycopg.connect({bank.other.info.dsn!r}, prepare_threshold=None) for _ in range({threads})]
 fence = leasehold.SqlFence.open(connections[0], {NAME!r}, {OLD_TOKEN})
-fence.admit(connections[0])
-for connection in connections[1:]:
-    threading.Thread(target=fence.admit, args=[connection]).start()
+def write(connection):
+    with fence.transaction(connection):
+        threading.Event().wait()
+for connection in connections:
+    threading.Thread(target=write, args=[connection]).start()
 """
     holder = bank.enter_context(subprocess.Popen([sys.executable, "-c", program]))
     bank.callback(holder.kill)
@@ -446,6 +464,7 @@ def test_second_role_shares_the_table(bank):
     role = bank.database.name
     bank.run(f"CREATE ROLE {role}", "CREATE SCHEMA test", f"GRANT USAGE ON SCHEMA test TO {role}")
     bank.callback(bank.run, "DROP SCHEMA test CASCADE")
+    bank.run("ALTER TABLE fence SET SCHEMA test")
     fence = SqlFence.open(bank.other, NAME, OLD_TOKEN)
     bank.run(f"GRANT SELECT, INSERT, UPDATE ON fence TO {role}")
 
@@ -462,53 +481,26 @@ def test_second_role_shares_the_table(bank):
     assert second.execute("SHOW lock_timeout").fetchone() == ("0",)
 
 
-def connect_with_path(bank, path):
-    connection = bank.connect()
-    connection.execute(f"SET search_path = {path}")
-    return connection
-
-
 @on_postgresql
-@pytest.mark.parametrize(("first", "second"), [("shop, public", "public"), ("public", "shop")])
-def test_second_table_is_created_only_by_the_statement_for_tenants(bank, first, second):
+def test_tenant_has_its_own_table(bank):
     bank.run("CREATE SCHEMA shop")
     bank.callback(bank.run, "DROP SCHEMA shop CASCADE")
-    service, job = connect_with_path(bank, first), connect_with_path(bank, second)
-    fence = SqlFence.open(service, NAME, OLD_TOKEN)
-    with pytest.raises(Rejected, match="search_path") as refusal:
-        SqlFence.open(job, NAME, NEW_TOKEN)
-    assert bank.execute("SELECT FROM pg_tables WHERE tablename = 'fence'").rowcount == 1
+    tenant = bank.connect()
+    tenant.execute("SET search_path = shop")
+    with pytest.raises(Rejected, match="search_path"):
+        SqlFence.open(tenant, NAME, NEW_TOKEN)
 
-    job.execute(re.search("`(CREATE.*?)`", str(refusal.value), re.DOTALL)[1])
-    SqlFence.open(job, NAME, NEW_TOKEN)
-    SqlFence.open(service, NAME, OLD_TOKEN)
-    with fence.transaction(service):
-        service.execute("UPDATE public.account SET balance = 1")
-    assert bank.balance() == 1
-
-
-@on_postgresql
-def test_search_paths_that_open_at_the_same_time_get_one_table(bank):
-    schemas = [f"shop_{number}" for number in range(6)]
-    bank.run(*(f"CREATE SCHEMA {schema}" for schema in schemas))
-    bank.callback(bank.run, f"DROP SCHEMA {', '.join(schemas)} CASCADE")
-    start = threading.Barrier(len(schemas))
-
-    def take_over(connection):
-        start.wait()
-        with suppress(Rejected):
-            SqlFence.open(connection, NAME, OLD_TOKEN)
-
-    with ThreadPoolExecutor(len(schemas)) as threads:
-        list(threads.map(take_over, [connect_with_path(bank, schema) for schema in schemas]))
-    assert bank.execute("SELECT FROM pg_tables WHERE tablename = 'fence'").rowcount == 1
+    tenant.execute(bank.database.SET_UP[0])
+    SqlFence.open(tenant, NAME, NEW_TOKEN)
+    SqlFence.open(bank.other, NAME, OLD_TOKEN)
+    assert bank.tokens() == [OLD_TOKEN]
 
 
 @on_postgresql
 def test_mistakes_with_psycopg_are_errors(bank):
     fence = SqlFence.open(bank.other, NAME, OLD_TOKEN)
-    with pytest.raises(Rejected, match="pipeline"), bank.other.transaction(), bank.other.pipeline():
-        fence.admit(bank.other)
+    with pytest.raises(Rejected, match="pipeline"), bank.other.pipeline(), fence.transaction(bank.other):
+        pytest.fail("the block has run")
 
     # PostgreSQL answers the commit of a failed transaction with a silent rollback.
     with pytest.raises(psycopg.errors.InFailedSqlTransaction), fence.transaction(bank.other), suppress(psycopg.Error):

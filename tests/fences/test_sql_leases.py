@@ -1,13 +1,14 @@
 """`SqlFence.open` with real leases."""
 
 import pickle
+from contextlib import ExitStack
 
 import leasehold
 import manual
 import psycopg
 import pytest
 from databases import SQLite
-from leasehold import Rejected, SqlFence, StaleToken
+from leasehold import LeaseLost, Rejected, SqlFence, StaleToken
 from sql_bank import WRITE, each_database, each_way, on, on_postgresql
 from sql_stores import NAME
 
@@ -15,6 +16,11 @@ from sql_stores import NAME
 def ended_lease(locks, *names):
     with locks.lock_all(names, ttl=60) as lease:
         return lease
+
+
+def open_and_release(connection, locks, *names):
+    with locks.lock_all(names, ttl=60) as lease:
+        return SqlFence.open(connection, lease)
 
 
 @each_database
@@ -28,11 +34,11 @@ def test_first_snippet_of_the_manual_runs(bank, locks):
 def test_successor_on_any_name_of_a_set_stops_its_holder(bank, locks):
     user = bank.user()
     for name in "abc":
-        fence = pickle.loads(pickle.dumps(SqlFence.open(user.connection, ended_lease(locks, "c", "a", "b"))))
+        fence = pickle.loads(pickle.dumps(open_and_release(user.connection, locks, "c", "a", "b")))
         with fence.transaction(user.connection):
             user.execute(WRITE)
 
-        SqlFence.open(bank.other, ended_lease(locks, "0", name))
+        open_and_release(bank.other, locks, "0", name)
         with pytest.raises(StaleToken, match=f"'{name}'"), fence.transaction(user.connection):
             pytest.fail("the block has run")
     assert bank.balance() == 3
@@ -41,27 +47,35 @@ def test_successor_on_any_name_of_a_set_stops_its_holder(bank, locks):
 @each_database
 def test_stale_set_stores_no_token(bank, locks):
     old = ended_lease(locks, "a", "b")
-    new = ended_lease(locks, "b")
-    SqlFence.open(bank.other, new)
+    with locks.lock("b", ttl=60) as new:
+        SqlFence.open(bank.other, new)
     with pytest.raises(StaleToken):
         SqlFence.open(bank.other, old)
     assert bank.tokens() == [new.token]
 
 
+@each_database
+def test_ended_lease_opens_no_fence_that_has_forgotten_its_successor(bank, locks):
+    old = ended_lease(locks, NAME)
+    open_and_release(bank.other, locks, NAME)
+    bank.run("DELETE FROM fence")
+    with pytest.raises(LeaseLost):
+        SqlFence.open(bank.other, old)
+
+
 @on_postgresql
 def test_set_evicts_the_holder_of_each_name(bank, locks):
-    connections = {name: bank.connect() for name in "bcdefg"}
-    for name, connection in connections.items():
-        fence = SqlFence.open(connection, ended_lease(locks, name))
-        connection.execute("BEGIN")
-        fence.admit(connection)
+    blocks = {name: ExitStack() for name in "bcdefg"}
+    for name, block in blocks.items():
+        connection = bank.connect()
+        block.enter_context(open_and_release(connection, locks, name).transaction(connection))
 
-    lease = ended_lease(locks, "a", *connections)
-    SqlFence.open(bank.other, lease, evict_after=0)
+    with locks.lock_all(["a", *blocks], ttl=60) as lease:
+        SqlFence.open(bank.other, lease, evict_after=0)
     assert bank.tokens() == [lease.token] * 7
-    for connection in connections.values():
+    for block in blocks.values():
         with pytest.raises(psycopg.OperationalError):
-            connection.commit()
+            block.close()
 
 
 @on([(SQLite,)])

@@ -14,7 +14,7 @@ import django
 import leasehold
 import sqlalchemy
 from django.conf import settings
-from django.db import connection, models, transaction
+from django.db import connection, models
 from sqlalchemy import orm
 
 LIMITS = (
@@ -43,8 +43,7 @@ class Django:
         return int(self.entries.count())
 
     def append(self, token: int, entry: str) -> None:
-        with transaction.atomic():
-            self.fence.admit(connection)
+        with self.fence.transaction(connection):
             self.entries.get_or_create(id=entry, token=token)
 
     def disconnect(self) -> None:

@@ -347,7 +347,7 @@ async def enter():
         (CONNECT, "client.lock(name).acquire()", "Rejected: .*no effect"),
         ("", f"{NEW_LOCK}.acquire().release()", "done"),
         (IN_TASK, "asyncio.SelectorEventLoop().run_until_complete(enter())", "done"),
-        ("fence = leasehold.Fence()", "fence.admit_then(2, int); fence.admit(1)", "StaleToken"),
+        ("fence = leasehold.Fence.in_memory()", "fence.admit_then(2, int); fence.admit(1)", "StaleToken"),
         (
             "",
             f"lock = {NEW_LOCK}; lock.acquire(); leasehold._events._FINALIZING_SECONDS = 0.1; lock.acquire()",

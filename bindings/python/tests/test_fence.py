@@ -19,7 +19,7 @@ from leasehold import Client, Error, Fence, StaleToken
 def test_fence_refuses_the_previous_holder(
     client: Client, name: str, tmp_path: Path, path: str | None
 ) -> None:
-    fence = Fence(path and tmp_path / path)
+    fence = Fence(tmp_path / path) if path else Fence.in_memory()
     assert fence.largest is None
     with client.lock(name) as first:
         fence.admit(first.token)
@@ -36,7 +36,7 @@ def test_fence_refuses_the_previous_holder(
 
 
 def test_write_that_would_run_outside_the_fence_is_refused():
-    fence = Fence()
+    fence = Fence.in_memory()
     written = []
 
     async def coroutine():
@@ -65,7 +65,7 @@ def test_write_that_would_run_outside_the_fence_is_refused():
 
 
 def test_pending_future_is_returned_with_a_warning(caplog):
-    assert not Fence().admit_then(7, Future).cancelled()
+    assert not Fence.in_memory().admit_then(7, Future).cancelled()
     assert "outside the fence" in caplog.text
 
 
@@ -101,7 +101,7 @@ def test_signal_ends_a_wait_only_if_its_handler_raises(run, tmp_path, call):
 
 
 def test_refusal_names_a_second_lease_name_as_a_cause(client, name):
-    fence = Fence()
+    fence = Fence.in_memory()
     with client.lock(f"{name}/a") as first, client.lock(f"{name}/b") as second:
         fence.admit(second.token)
         with pytest.raises(StaleToken, match="two lease names.*its own"):
@@ -129,3 +129,10 @@ def test_counter_example_refuses_an_old_write_after_its_first_read(client, name,
     with client.lock(name, ttl=LONG) as lease:
         example["count"](file, fence, lease, "new")
     assert [int(line.split()[0]) for line in file.read_text().splitlines()] == list(range(1, 21))
+
+
+def test_fence_without_a_path_is_refused() -> None:
+    with pytest.raises(TypeError, match="path"):
+        Fence()
+    with pytest.raises(TypeError, match=r"Fence\.in_memory\(\)"):
+        Fence(None)

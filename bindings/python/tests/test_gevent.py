@@ -137,7 +137,7 @@ def test_greenlets_take_turns_at_a_fence(run: Run, tmp_path: Path) -> None:
     program = run(
         f"""
         import gevent, gevent.event
-        memory, path = leasehold.Fence(), {str(tmp_path / "fence")!r}
+        memory, path = leasehold.Fence.in_memory(), {str(tmp_path / "fence")!r}
         for open_fence in (lambda: memory, lambda: leasehold.Fence(path)):
             order, writing = [], gevent.event.Event()
             def write():

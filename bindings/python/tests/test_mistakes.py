@@ -108,7 +108,7 @@ def test_pickling_names_the_remedy(client, name):
         remedies = {
             "connect in the other process": [client, lock, watch, client.election(name)],
             "send `lease.token`": [lease, lease.lost],
-            "send its path": [leasehold.Fence()],
+            "send its path": [leasehold.Fence.in_memory()],
         }
         for remedy, values in remedies.items():
             for value in values:
@@ -119,6 +119,7 @@ def test_pickling_names_the_remedy(client, name):
 
 def test_pickled_sql_fence_keeps_its_token():
     with closing(sqlite3.connect(":memory:")) as database:
+        database.execute("CREATE TABLE fence (name TEXT PRIMARY KEY, token BIGINT NOT NULL, writes BIGINT NOT NULL)")
         fence = pickle.loads(pickle.dumps(leasehold.SqlFence.open(database, "orders", 1)))
         with fence.transaction(database):
             pass

@@ -19,7 +19,7 @@ def test_forked_child_has_no_lease_and_can_connect(client: Client, name: str, ru
         client = leasehold.connect(addresses)
         lock = client.lock(name)
         lease = lock.acquire()
-        fence = leasehold.Fence()
+        fence = leasehold.Fence.in_memory()
         if os.fork() == 0:
             try:
                 lease.check()

@@ -18,6 +18,7 @@ def test_fence_commits_only_its_own_transactions(tmp_path, mode, journal):
     path = tmp_path / "database"
     with closing(sqlite3.connect(path)) as other, closing(sqlite3.connect(path, **mode)) as connection:
         other.executescript(f"PRAGMA journal_mode = {journal}; CREATE TABLE note (text)")
+        other.execute("CREATE TABLE fence (name TEXT PRIMARY KEY, token BIGINT NOT NULL, writes BIGINT NOT NULL)")
         fence = SqlFence.open(connection, "notes", 7)
         with fence.transaction(connection):
             connection.execute("INSERT INTO note VALUES ('committed')")

@@ -54,21 +54,37 @@ def _call_to_end(write: Callable[[], _T]) -> _T:
 class Fence:
     """Admits a fencing token unless a larger one was admitted before. It belongs to the resource that you protect.
 
-    Without a path, the fence is in memory. With one, it is in this file, and processes can share it. Keep the file
-    with the resource. A second file with the suffix `.lock` is used for locking. Several users can share a fence in a
-    folder that all of them may write, unless it has the sticky bit, as `/tmp` has.
+    The fence is in the file at `path`, which its first use creates, and processes can share it. Keep the file with the
+    resource. A second file with the suffix `.lock` is used for locking. Several users can share a fence in a folder
+    that all of them may write, unless it has the sticky bit, as `/tmp` has.
 
     Each lease name needs its own fence. Only for exclusive leases: shared leases and permits are held at the same time.
 
     A call waits while another process writes. A signal ends that wait only if its handler raises, as at Ctrl-C.
     """
 
-    def __init__(self, path: str | os.PathLike[str] | None = None) -> None:
-        path = None if path is None else expanded_path(path)
+    def __init__(self, path: str | os.PathLike[str]) -> None:
+        # `None` may come from a variable that is not set.
+        if path is None:
+            raise TypeError(
+                "a fence needs the path of its file, not `None`; for a resource in the memory of this process, "
+                "use `Fence.in_memory()`"
+            )
+
+        path = expanded_path(path)
+        self._open(path)
+        for suffix in ("", ".lock", ".new"):
+            close_after_fork(os.path.realpath(path) + suffix)
+
+    @classmethod
+    def in_memory(cls) -> Fence:
+        """A fence for a resource in the memory of this process. It refuses no writer in another process."""
+        fence = cls.__new__(cls)
+        fence._open(None)
+        return fence
+
+    def _open(self, path: str | None) -> None:
         self._native = _native.Fence(path) if _can_block() else wait(_native.Fence.start_new(path))
-        if path is not None:
-            for suffix in ("", ".lock", ".new"):
-                close_after_fork(os.path.realpath(path) + suffix)
 
     def admit(self, token: int) -> None:
         """Admits the token, or raises `StaleToken`. Call it before a new holder's first read.

@@ -16,7 +16,7 @@ from typing import Any
 
 from . import _sql_statements as sql
 from ._errors import Rejected
-from ._sql_hooks import Confirm, DjangoHooks, SqlAlchemyHooks
+from ._sql_hooks import Confirm, SqlAlchemyHooks
 from ._sql_statements import MYSQL, POSTGRESQL, SQLITE, Dialect
 
 # The DB-API can't tell whether a transaction is open, so an unknown driver is refused.
@@ -134,27 +134,19 @@ class Connection:
 
     def is_replaced(self) -> bool:
         """Whether the caller's statements go to another session than at `mark_session`."""
-        if self._has_other_driver():
+        if _objects_behind(self._driver()) != self._marked_objects:
             return True
         return self.dialect is MYSQL and not self.execute(sql.IS_SESSION_MARKED, mark=self._mark)
 
     def forget_reads(self) -> None:
         """Drops the rows that a framework keeps between transactions."""
 
-    def for_admission(self) -> Connection:
+    def for_admission(self) -> _SqlAlchemy:
         """The connection of the caller's own transaction, which stays the same until its end."""
-        if self.dialect is MYSQL:
-            raise Rejected(
-                "`admit` can't fence a bare connection to MariaDB or MySQL, because `TRUNCATE`, other DDL or a "
-                "reconnect would end the admission unnoticed; use `with fence.transaction(connection)`"
-            )
-        return self
-
-    def follow(self, fence: Hashable, confirm: Confirm) -> None:
-        """Lets a framework call `confirm` before it commits writes that may lack the fence. A driver has no hooks."""
-
-    def _has_other_driver(self) -> bool:
-        return _objects_behind(self._driver()) != self._marked_objects
+        raise Rejected(
+            "`admit` is only for SQLAlchemy: with Django or a bare connection, a commit, DDL or a reconnect would end "
+            "the admission unnoticed; use `with fence.transaction(connection)`"
+        )
 
     @contextmanager
     def _transaction(self, *, is_explicit: bool) -> Iterator[None]:
@@ -226,16 +218,6 @@ class _Django(Connection):
         block: AbstractContextManager[object] = django.atomic(using=self._given.alias)
         return block
 
-    def for_admission(self) -> Connection:
-        # `django.db.connection` is a proxy for the connection of the current thread.
-        return _Django(self._given.ensure_connection.__self__)
-
-    def follow(self, fence: Hashable, confirm: Confirm) -> None:
-        DjangoHooks.follow(self._given, fence, confirm, self._is_intact)
-
-    def _is_intact(self) -> bool:
-        return not self._has_other_driver() and self._is_in_transaction()
-
     def _driver(self) -> Any:
         self._given.ensure_connection()
         return self._given.connection
@@ -263,10 +245,11 @@ class _SqlAlchemy(Connection):
     def refuses_statements(self) -> bool:
         return not self._given.in_transaction()
 
-    def for_admission(self) -> Connection:
+    def for_admission(self) -> _SqlAlchemy:
         return _SqlAlchemy(self._connection())
 
     def follow(self, fence: Hashable, confirm: Confirm) -> None:
+        """Calls `confirm` before the commit, because the writes may lack the fence."""
         SqlAlchemyHooks.follow(self._given, fence, confirm)
 
     def _connection(self) -> Any:

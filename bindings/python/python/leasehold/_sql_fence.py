@@ -51,8 +51,8 @@ class SqlFence:
     Errors of the database reach you as the driver or framework raises them. A serialization failure or a deadlock is no
     lost lease: repeat the transaction. If the connection breaks during a commit, the transaction may be applied.
 
-    The tokens are in the table `fence`. Deleting a row forgets its token, and its holder gets `Rejected`. So hide the
-    table from migrations, as with Alembic's `include_name`.
+    The tokens are in the table `fence`, which your migrations create and keep. All writers need the same table.
+    Deleting a row forgets its token, and its holder gets `Rejected`.
 
     Calls block. With an `AsyncSession` or `AsyncConnection` of SQLAlchemy, on asyncpg, psycopg, aiosqlite, aiomysql or
     asyncmy, write `await session.run_sync(fence.admit)`. Without SQLAlchemy, these drivers get a `TypeError`.
@@ -79,9 +79,9 @@ class SqlFence:
         Give a lease to fence all of its names; a subtree, a shared lease or a permit gets `Rejected`. Or give one name
         and the token of an exclusive lease that covers it.
 
-        It creates the table and the rows if they are missing. But on PostgreSQL, it raises `Rejected` if only a schema
-        outside the search path has the table: a tenant with separate data creates its own. After an error, it is safe
-        to call it again. It expires the objects of the given `Session`, which an earlier holder may have changed.
+        It adds the missing rows. Without the table `fence`, it raises `Rejected` with the statement that creates it. It
+        raises `LeaseLost` if the given lease has ended by the commit. After an error, it is safe to call it again. It
+        expires the objects of the given `Session`, which an earlier holder may have changed.
 
         It waits for an earlier holder's open transaction. On PostgreSQL, it ends that holder's session after
         `evict_after`, which needs the same role or `pg_signal_backend`. If the row stays locked, it raises
@@ -106,6 +106,10 @@ class SqlFence:
 
         fence._store_token(database, patience)
         database.forget_reads()
+
+        # The row may have been deleted, with the token of a successor. A lease that is still valid has had none.
+        if isinstance(name, Lease):
+            name.check()
         return fence
 
     def transaction(self, connection: Any) -> AbstractContextManager[None]:
@@ -116,24 +120,23 @@ class SqlFence:
         or if the connection was replaced inside it, its end raises `UnknownEffect`.
 
         Raises `Rejected` if a transaction is already open, even after a mere read. Roll back, and read in the block.
+        With Django's `ATOMIC_REQUESTS`, give the view `non_atomic_requests`.
         """
         return _Block(self._transaction(adapt(connection)))
 
     def admit(self, connection: Any) -> None:
-        """Admits a transaction that you begin and end yourself. It neither commits nor rolls back.
+        """Admits a transaction of SQLAlchemy that you begin and end yourself. It neither commits nor rolls back.
 
         Call it first in each transaction: after a read, the snapshot may lack an earlier holder's last writes.
 
-        The database can end the transaction by itself, as MariaDB and MySQL do at `TRUNCATE` and other DDL. With
-        SQLAlchemy and Django, the fence then admits the rest again. If a successor has come in between, or if the
-        connection was replaced, SQLAlchemy's commit or Django's next statement raises `UnknownEffect`.
+        The database can end the transaction by itself, as MariaDB and MySQL do at `TRUNCATE` and other DDL. The fence
+        then admits the rest again before the commit. If a successor has come in between, or if the connection was
+        replaced, the commit raises `UnknownEffect`.
 
-        A bare connection has no hooks for that. So it gets `Rejected` on MariaDB and MySQL: use `transaction`. On
-        PostgreSQL and SQLite, its admission ends with a commit, a rollback, also to an earlier savepoint, and
-        `executescript`. If an earlier savepoint is released, a successor can't find your session to end it.
+        Django and bare connections have no hook before the commit, so they get `Rejected`: use `transaction`.
 
-        After `StaleToken`, you must roll back, as `atomic()` and `begin()` do when the exception leaves their block.
-        Raises `Rejected` with autocommit outside a transaction, and in a pipeline of psycopg.
+        After `StaleToken`, you must roll back, as `begin()` does when the exception leaves its block. Raises
+        `Rejected` with `AUTOCOMMIT`.
         """
         database = adapt(connection).for_admission()
         database.mark_session()
@@ -162,7 +165,7 @@ class SqlFence:
         attempts_max = _OPENING_ATTEMPTS
         while attempts < attempts_max:
             try:
-                _provide_table(database, patience)
+                _check_table(database)
 
                 # In a transaction of its own, because SQLite doesn't wait for the write lock after a read.
                 with _opening_transaction(database, patience):
@@ -260,8 +263,8 @@ class SqlFence:
             # Most drivers begin a transaction only with its first statement, so this can't be asked earlier.
             if name == self._names[0] and not database.keeps_locks():
                 raise Rejected(
-                    f"the fence {name!r} would protect nothing, because the connection commits each statement; use "
-                    "`with fence.transaction(connection)` or Django's `atomic()`, and not SQLAlchemy's `AUTOCOMMIT`"
+                    f"the fence {name!r} would protect nothing, because the connection commits each statement; "
+                    "don't use SQLAlchemy's `AUTOCOMMIT`"
                 )
             if not changed:
                 raise self._refusal(database, name)
@@ -350,41 +353,15 @@ def _limit_wait(database: Connection, seconds: float) -> None:
     database.execute(sql.LIMIT_WAIT, limit=str(limit_ms))
 
 
-def _provide_table(database: Connection, patience: float | None) -> None:
-    # Even with `IF NOT EXISTS`, a writer would need the right to create tables.
-    if _has_table(database):
-        return
-
-    try:
-        with _opening_transaction(database, patience):
-            if _may_create_table(database):
-                database.execute(database.dialect.create_table)
-    except Exception as error:
-        # PostgreSQL fails the second of two simultaneous creations, with one of these codes for a duplicate. The other
-        # one may be a migration, which doesn't wait for its turn.
-        if error_code(error) not in ("23505", "42710", "42P07"):
-            raise
-
-    if not _has_table(database):
-        raise Rejected(
-            "the table `fence` is in a schema that this connection doesn't find, and a second one would lack its "
-            "tokens; add that schema to `search_path`, or for a tenant with separate data, run "
-            f"`{database.dialect.create_table}` on this connection"
-        )
-
-
-def _may_create_table(database: Connection) -> bool:
-    """Two search paths can reach the same data. With a table `fence` each, neither writer would refuse the other."""
-    if database.dialect is not sql.POSTGRESQL:
-        return True
-    database.execute(sql.AWAIT_CREATION)
-    return not database.execute(sql.HAS_TABLE_IN_ANY_SCHEMA)
-
-
-def _has_table(database: Connection) -> bool:
+def _check_table(database: Connection) -> None:
     with _opening_transaction(database, patience=None):
+        # A new table would admit every token, and the real one may be in another database, or was dropped.
         if not database.execute(database.dialect.has_table):
-            return False
+            raise Rejected(
+                "this connection finds no table `fence`; all writers need one and the same table, so if another "
+                "database or schema has it, connect to that database or add the schema to `search_path`; otherwise "
+                f"stop all writers, and run `{' '.join(database.dialect.create_table.split())}` in a migration"
+            )
 
         # Only the operator knows to which name the token in a table without names belongs.
         if not database.execute(database.dialect.has_safe_key):
@@ -392,4 +369,3 @@ def _has_table(database: Connection) -> bool:
                 "the table `fence` lacks the unique key `name`, which on MariaDB and MySQL must be a VARBINARY(512) in "
                 'InnoDB; keep its tokens, and follow "Upgrading the table of 0.1.5" in the manual\'s page on upgrades'
             )
-    return True

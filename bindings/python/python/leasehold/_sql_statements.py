@@ -80,13 +80,6 @@ EVICT = """SELECT pg_terminate_backend(pid) FROM pg_locks WHERE mode = 'Exclusiv
 `xmax` is the id of the transaction that has updated the row. While that runs, it has an exclusive lock on its own id.
 """
 
-AWAIT_CREATION = "SELECT pg_advisory_xact_lock(hashtextextended('CREATE TABLE fence', 0))"
-"""Waits for other transactions that create the table, in any schema."""
-
-HAS_TABLE_IN_ANY_SCHEMA = """SELECT 1 FROM pg_class
-    WHERE relname = 'fence' AND relkind IN ('r', 'p') AND relpersistence <> 't'"""
-"""Also finds a table that this role may not use. The kinds are plain and partitioned; `t` is a temporary table."""
-
 # ---- The table ----
 
 
@@ -99,6 +92,7 @@ class Dialect:
     has_safe_key: str
     """Whether `name` alone is a unique key of all its rows. A second row of a name would admit stale tokens."""
     create_table: str
+    """For the user's migration. The fence never runs it."""
     add_row: str
     """Adds the row of a name with token 0. It must never change a row that exists."""
 

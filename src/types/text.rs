@@ -56,3 +56,26 @@ pub fn pem_lines(bytes: &[u8]) -> String {
     }
     text.split(['\r', '\n']).flat_map(|line| [line.trim(), "\n"]).collect()
 }
+
+/// Checks that the parser, which has found so many certificates in this PEM file, has skipped none. It takes everything
+/// that it doesn't know for a comment.
+///
+/// # Errors
+/// The cause and the remedy.
+pub(crate) fn check_pem_is_whole(bytes: &[u8], certificates: usize) -> Result<(), &'static str> {
+    // DER and UTF-16 have zero bytes, and a file that is only in UTF-16 has no such words in UTF-8.
+    if bytes.contains(&0) && String::from_utf8_lossy(bytes).contains("-----BEGIN") {
+        return Err(
+            "a part of it is in UTF-16 or DER, and would be skipped; save each certificate as PEM in UTF-8, and join them again",
+        );
+    }
+
+    // Each certificate has a first and a last line.
+    let text = pem_lines(bytes);
+    if text.matches("CERTIFICATE-----").count() > 2 * certificates || text.contains("PKCS7-----") {
+        return Err(
+            "one of its certificates would be skipped; each must begin with a line that has only -----BEGIN CERTIFICATE-----",
+        );
+    }
+    Ok(())
+}

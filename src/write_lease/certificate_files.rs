@@ -16,16 +16,25 @@ pub(super) fn system_authorities(setting: &str) -> Result<Vec<CertificateDer<'st
     Ok(found.certs)
 }
 
-pub(super) fn read(setting: &str, path: &str) -> Result<Vec<u8>, String> {
+fn read_bytes(setting: &str, path: &str) -> Result<Vec<u8>, String> {
     small_file::read(Path::new(path), TLS_FILE_BYTES_MAX)
-        .map(|bytes| text::pem_lines(&bytes).into_bytes())
         .map_err(|error| format!("can't read {setting} {path:?}: {error}"))
 }
 
+pub(super) fn read(setting: &str, path: &str) -> Result<Vec<u8>, String> {
+    Ok(text::pem_lines(&read_bytes(setting, path)?).into_bytes())
+}
+
 pub(super) fn read_certificates(setting: &str, path: &str) -> Result<Vec<CertificateDer<'static>>, String> {
-    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(setting, path)?).collect();
+    let bytes = read_bytes(setting, path)?;
+    let certificates: Result<Vec<_>, _> =
+        CertificateDer::pem_slice_iter(text::pem_lines(&bytes).as_bytes()).collect();
     match certificates {
-        Ok(certificates) if !certificates.is_empty() => Ok(certificates),
+        Ok(certificates) if !certificates.is_empty() => {
+            text::check_pem_is_whole(&bytes, certificates.len())
+                .map_err(|cause| format!("can't use {setting} {path:?}: {cause}"))?;
+            Ok(certificates)
+        }
         Ok(_) => {
             Err(format!("{setting} {path:?} contains no certificate; it must be PEM text in UTF-8, not DER"))
         }

@@ -21,7 +21,10 @@ pub(super) fn certificates(content: &[u8]) -> Result<Vec<CertificateDer<'static>
     let text = text::pem_lines(content);
     let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
     match certificates.map_err(|error| describe_error(&error))? {
-        found if !found.is_empty() => Ok(found),
+        found if !found.is_empty() => {
+            text::check_pem_is_whole(content, found.len())?;
+            Ok(found)
+        }
         // The certificate begins with a sequence in a sequence.
         _ if is_der(content) && content.get(4) == Some(&0x30) => Ok(vec![content.to_vec().into()]),
         _ => Err(describe_content(content, &text)),
@@ -93,5 +96,43 @@ fn describe_content(content: &[u8], text: &str) -> String {
             Err(cause) if !is_der(content) => cause.to_string(),
             _ => "no line begins with -----BEGIN".to_owned(),
         },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn utf_16(text: &str) -> Vec<u8> {
+        text.encode_utf16().flat_map(u16::to_le_bytes).collect()
+    }
+
+    #[test]
+    fn joined_file_is_read_whole_or_refused() {
+        let [old, new] = [(); 2].map(|()| rcgen::generate_simple_self_signed([]).unwrap().cert);
+        let (first, second) = (old.pem(), new.pem());
+        let with_mark = |text: &str| utf_16(&format!("\u{feff}{text}"));
+
+        for whole in [
+            format!("{first}a comment\n{second}").into_bytes(),
+            format!("{}\u{feff}{second}", first.trim_end()).into_bytes(),
+            format!("{first}{second}{}", first.replace("CERTIFICATE", "CERTIFICATE REQUEST")).into_bytes(),
+            [with_mark(&first), with_mark(&second)].concat(),
+        ] {
+            assert_eq!(certificates(&whole), Ok(vec![old.der().clone(), new.der().clone()]));
+        }
+
+        for (joined, cause) in [
+            ([first.as_bytes(), &utf_16(&second)].concat(), "UTF-16"),
+            ([&with_mark(&first), second.as_bytes()].concat(), "UTF-16"),
+            ([first.as_bytes(), new.der()].concat(), "DER"),
+            ([old.der(), &b"\n"[..], second.as_bytes()].concat(), "DER"),
+            (format!("{} {second}", first.trim_end()).into_bytes(), "BEGIN CERTIFICATE"),
+            (format!("{first}{}", second.replace("CERT", "TRUSTED CERT")).into_bytes(), "BEGIN CERTIFICATE"),
+            (format!("{first}{}", second.replace("CERTIFICATE", "PKCS7")).into_bytes(), "BEGIN CERTIFICATE"),
+        ] {
+            let refusal = certificates(&joined).unwrap_err();
+            assert!(refusal.contains(cause), "{refusal}");
+        }
     }
 }

@@ -50,7 +50,10 @@ impl SqlFence {
         // A new table would admit every token, and the real one may be in another schema, or was dropped.
         if !has_table(database, "fence").await? {
             let remedy = format!("add its schema to `search_path`, or run `{CREATE_TABLE}` in a migration");
-            return Err(format!("this connection finds no table `fence`; all writers need the same one, so {remedy}").into());
+            return Err(format!(
+                "this connection finds no table `fence`; all writers need the same one, so {remedy}"
+            )
+            .into());
         }
 
         loop {

@@ -268,8 +268,9 @@ type Routes = Vec<(&'static str, MethodRouter<Arc<Shared>>)>;
 /// Routes without any check, for probes and generators that know neither a token nor a host.
 fn open_routes() -> Routes {
     vec![
-        ("/livez", get(health::livez)),
-        ("/readyz", get(health::readyz)),
+        // HAProxy probes with OPTIONS by default.
+        ("/livez", get(health::livez).options(health::livez)),
+        ("/readyz", get(health::readyz).options(health::readyz)),
         ("/v1/openapi.json", get(queries::openapi)),
     ]
 }

@@ -1,6 +1,7 @@
 //! The permissions of an agent's callers: `--permissions`, `--allow-…` and the files with bearer tokens.
 
 mod file_format;
+mod files;
 
 use std::{os::unix::fs::FileTypeExt as _, path::Path};
 
@@ -13,16 +14,17 @@ use leasehold::{
 };
 
 use self::file_format::{Entry, Names, PermissionsFile};
+pub(crate) use self::files::Files;
 use crate::{
     args::AgentArgs,
     error::CliError,
     input::{file, path},
 };
 
-/// Reads all files, and checks them. Blocks.
-pub(crate) fn load(args: &AgentArgs) -> Result<Permissions, CliError> {
+/// Makes the permissions from these texts, and adds the files that are missing among them. Blocks.
+pub(crate) fn load(args: &AgentArgs, files: &mut Files) -> Result<Permissions, CliError> {
     let mut permissions = match &args.permissions {
-        Some(path) => read_file(path)?,
+        Some(path) => read_file(path, files)?,
         None => Permissions::default(),
     };
     for (role, items) in [
@@ -52,23 +54,23 @@ pub(crate) fn load(args: &AgentArgs) -> Result<Permissions, CliError> {
         ("--http-token-file", &args.http_token_file, LeasePermissions::all()),
     ] {
         if let Some(path) = path {
-            permissions = permissions.token(flag, read_token(path, flag)?, leases);
+            permissions = permissions.token(flag, read_token(path, flag, files)?, leases);
         }
     }
     Ok(permissions)
 }
 
-fn read_file(path: &Path) -> Result<Permissions, CliError> {
+fn read_file(path: &Path, files: &mut Files) -> Result<Permissions, CliError> {
     // The error may go into the log, whose lines are parsed.
     let quoted_path = Diagnostic::quote_if_needed(path.display());
     let error = |detail: Diagnostic| {
         CliError::usage(format!("{quoted_path}, given by --permissions")).because(detail)
     };
-    let text = file::read_text(path, file::PERMISSIONS_BYTES_MAX).map_err(error)?;
-    // This would shut out every client at a SIGHUP.
+    let text = files.text(path, file::PERMISSIONS_BYTES_MAX).map_err(error)?;
+    // The program that should write it has probably failed. This would shut out every client.
     if text.is_empty() && path.metadata().is_ok_and(|metadata| metadata.file_type().is_fifo()) {
         return Err(error(
-            Diagnostic::of("it is an empty pipe").help("a pipe can be read only once, so use a file"),
+            Diagnostic::of("it is an empty pipe").help("check the program that writes it, or use a file"),
         ));
     }
     let file = PermissionsFile::parse(&text)
@@ -121,7 +123,7 @@ fn read_file(path: &Path) -> Result<Permissions, CliError> {
         let token = token.map_err(|cause| {
             error(Diagnostic::of(format!("[token.{name}]")).because("`file` can't be used").because(cause))
         })?;
-        let token = read_token(&token, &format!("[token.{name}] in {quoted_path}"))?;
+        let token = read_token(&token, &format!("[token.{name}] in {quoted_path}"), files)?;
         let leases = entry
             .leases()
             .map_err(|cause| error(Diagnostic::of(format!("[token.{name}]")).because(cause)))?;
@@ -161,8 +163,8 @@ fn warn_about(name: &str) {
     }
 }
 
-fn read_token(path: &Path, given_by: &str) -> Result<String, CliError> {
-    let text = file::read_text(path, file::TOKEN_FILE_BYTES_MAX).map_err(|cause| {
+fn read_token(path: &Path, given_by: &str, files: &mut Files) -> Result<String, CliError> {
+    let text = files.text(path, file::TOKEN_FILE_BYTES_MAX).map_err(|cause| {
         CliError::usage(format!("can't read {path:?}, given by {given_by}")).because(cause)
     })?;
     let cause = match parse_bearer_token(&text) {

@@ -79,7 +79,8 @@ leases. Only those in the file are accepted:
   [token.deploy]
   file = \"/etc/leasehold/deploy.token\"
   acquire = [\"deploy\"]
-SIGHUP reads this file, the tokens, the secret file and the certificates again.
+The agent follows this file, the tokens, the secret file and the certificates:
+a change counts within 20 s, or at SIGHUP. A pipe is read only once.
 Connections of callers that are no longer permitted are closed at once.
 
 Quotas (--quota NAME=N) and their defaults; sizes are in bytes:
@@ -241,7 +242,7 @@ pub(crate) struct AgentArgs {
     pub(crate) allow_readers: Vec<String>,
     /// The leases that each caller may use
     ///
-    /// It applies to clients, readers and HTTP tokens; see below. SIGHUP reads the file again
+    /// It applies to clients, readers and HTTP tokens; see below. The agent follows its changes
     #[arg(long, value_name = "FILE", help_heading = SECURITY)]
     pub(crate) permissions: Option<PathBuf>,
 

@@ -1,22 +1,26 @@
 //! `agent`: an agent in a process of its own.
 
+mod reload;
+
 use std::convert::identity;
 
 use leasehold::{
     Agent, AgentBuilder,
-    diagnostics::{Diagnose as _, Diagnostic},
+    diagnostics::Diagnostic,
     environment::unknown_variables,
     security::{Secret, Tls},
     settings::{Quotas, Timing},
 };
 use rustix::process::Signal;
 
+use self::reload::Sources;
 use crate::{
     args::{AgentArgs, LogFormat, Profile},
     credentials,
     error::{CliError, STORAGE_FAILED},
     http::HttpSettings,
-    log, output, permissions,
+    log, output,
+    permissions::{self, Files},
     runtime::{self, Either, never, race, select2},
     service_manager,
     signals::Signals,
@@ -44,11 +48,13 @@ pub(super) async fn serve_until(
     crate::open_files::raise_limit();
     let http = HttpSettings::new(&args)?;
     let (secret, tls) = (credentials::secret(&args.secret)?, credentials::certificates(&args.tls)?);
+    let mut files = Files::default();
     // Before signals are handled, so that they can end the wait for a pipe.
-    let builder = builder(&args, secret.clone(), tls.clone()).permissions(permissions::load(&args)?);
+    let builder =
+        builder(&args, secret.clone(), tls.clone()).permissions(permissions::load(&args, &mut files)?);
     let mut signals = Signals::listen(&[Signal::TERM, Signal::INT])?;
     // Also after `nohup`, which ignores the signal.
-    let mut hangups = Signals::listen_always([Signal::HUP])?;
+    let hangups = Signals::listen_always([Signal::HUP])?;
     let agent = match select2(builder.start_in_background(), signals.next()).await {
         Either::First(started) => started.map_err(explain)?,
         Either::Second(_) => return Ok(()),
@@ -63,12 +69,7 @@ pub(super) async fn serve_until(
     };
     service_manager::notify_started();
 
-    let reloads = async {
-        loop {
-            hangups.next().await;
-            reload(&agent, &args, secret.as_ref(), tls.as_ref());
-        }
-    };
+    let reloads = Sources { args: &args, secret, tls, files }.follow(&agent, hangups);
     let result = race(run(&agent, &mut signals), identity)
         .or(end(&agent), Ok)
         .or(http.run(), never)
@@ -77,28 +78,6 @@ pub(super) async fn serve_until(
 
     let closed = agent.try_shutdown().await;
     result.and(closed.map_err(|error| CliError::with_exit_code(STORAGE_FAILED, error)))
-}
-
-/// Reads the secret, the certificates and the permissions again. Invalid files change nothing.
-fn reload(agent: &Agent, args: &AgentArgs, secret: Option<&Secret>, tls: Option<&Tls>) {
-    match secret.map(Secret::reload) {
-        Some(Err(error)) => tracing::error!(%error, "the old secret stays in use; correct the file"),
-        Some(Ok(true)) => tracing::info!("new connections use the new secret"),
-        Some(Ok(false)) | None => {}
-    }
-    match tls.map(Tls::reload) {
-        Some(Err(error)) => tracing::error!(%error, "the old certificates stay in use; correct the files"),
-        Some(Ok(true)) => tracing::info!("new connections use the new certificates"),
-        Some(Ok(false)) | None => {}
-    }
-    let replace = |permissions| agent.set_permissions(permissions).map_err(CliError::new);
-    match permissions::load(args).and_then(replace) {
-        Err(error) => tracing::error!(
-            error = error.diagnostic().to_string(),
-            "the old permissions stay in use; correct the file, and send SIGHUP again"
-        ),
-        Ok(changed) => tracing::info!(changed, "read the permissions again"),
-    }
 }
 
 /// Why an agent that was ready ends.

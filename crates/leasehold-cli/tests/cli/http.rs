@@ -55,6 +55,32 @@ fn starting_agent_is_alive_but_not_ready() {
         assert_eq!(status, 503, "{reason}");
         reason.contains(&missing).then_some(())
     });
+    assert_eq!(["OPTIONS /livez", "OPTIONS /readyz"].map(|probe| send(&http, probe, "").0), [200, 503]);
+}
+
+#[test]
+fn replaced_bearer_token_ends_without_a_signal_and_a_pipe_keeps_its_token() {
+    let [old, new, piped] = ["old", "new", "piped"].map(|word| word.repeat(12));
+    let [address, http] = free_addresses();
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("token");
+    fs::write(&file, &old).unwrap();
+
+    let mut agent = leasehold(&["agent", "--listen", &address, "--founder", &address, "--http", &http]);
+    agent.args(["--http-reader-token-file", "/dev/stdin", "--http-token-file"]).arg(&file);
+    let (reader, mut writer) = std::io::pipe().unwrap();
+    writer.write_all(piped.as_bytes()).unwrap();
+    drop(writer);
+    let agent = Process::spawn(agent.stdin(reader));
+    wait_for("the port for HTTP", || agent.stderr().contains("listening for HTTP").then_some(()));
+
+    let is_accepted =
+        |token: &String| send(&http, "GET /", &format!("Authorization: Bearer {token}\r\n")).0 != 401;
+    assert_eq!([&old, &new, &piped].map(is_accepted), [true, false, true]);
+
+    fs::write(&file, &new).unwrap();
+    wait_for("the new token", || is_accepted(&new).then_some(()));
+    assert_eq!([&old, &piped].map(is_accepted), [false, true]);
 }
 
 /// Otherwise systemd would end the first agent of a cluster while it waits for the others.

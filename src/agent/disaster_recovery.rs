@@ -20,7 +20,7 @@
 //!    one.
 //! 2. **Tokens never go back.** New tokens start above the wall clock's `milliseconds since 1970 << 20`, like those of
 //!    a new cluster. The tokens of the old cluster started in the same way, at its bootstrap or its last recovery. To
-//!    get beyond the new start, it would have to grant a million leases in each millisecond since then. If the wall
+//!    get beyond the new start, it would have to grant 4 million leases in each second since then. If the wall
 //!    clock is behind the last token in this directory, the clock is or was wrong. Then the recovery needs a start from
 //!    the operator ([`Recovery::tokens_above`]).
 //! 3. **Old members don't mix with new ones.** The id of the cluster gets the next [generation](ClusterId::generation).
@@ -327,7 +327,7 @@ fn token_floor(given: Option<Token>, last: Token) -> Result<Token, RecoverError>
         Some(given) if given < last => Err(RecoverError::TokensBelow { given, last }),
         Some(given) => {
             // An operator may give the last token of this directory, but the lost majority may have granted more. The
-            // gap is larger than what it can have granted.
+            // wall clock covers all of those grants, unless it is behind.
             let beyond_last = Token::new(last.get().saturating_add(RECOVERY_TOKEN_GAP));
             Ok(given.max(floor).max(beyond_last))
         }

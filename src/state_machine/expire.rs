@@ -109,12 +109,12 @@ impl LeaseTable {
 
     /// Starts the lock delay of a lease that has just expired.
     pub(super) fn start_lock_delay(&mut self, ctx: &mut ApplyContext<'_>, name: &Name, lease: LeaseRecord) {
+        // Without a next token, no agent can get the name again, so the key doesn't matter.
+        let key = self.next_token().unwrap_or(lease.token);
         let Some(state) = self.names.get_mut(name).map(Arc::make_mut) else { return };
         let LeaseRecord { lease_id, owner, token, revocation, options, .. } = lease;
         let delay_ms = options.lock_delay_ms;
         let owner = owner.as_ref().clone();
-        // Without a next token, no agent can get the name again, so the key doesn't matter.
-        let key = self.last_token.and_then(Token::next).unwrap_or(token);
         self.last_token = self.last_token.max(Some(key));
         self.usage.memory += entry_memory(name, &owner.agent, 0);
         self.by_ttl.insert(delay_ms, lease_id);

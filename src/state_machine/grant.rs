@@ -5,9 +5,12 @@ use std::sync::Arc;
 use super::{Event, LeaseLocation, LeaseRecord, LeaseTable, apply::ApplyContext, queue::Waiter};
 use crate::types::{Name, NameSet, Token};
 
+/// From this format version on, tokens also grow as doubles. Before it, each token is the next integer.
+const DOUBLE_TOKENS_VERSION: u8 = 7;
+
 impl LeaseTable {
     pub(super) fn has_next_token(&self) -> bool {
-        self.last_token.and_then(Token::next).is_some()
+        self.next_token().is_some()
     }
 
     /// Grants a plain name with the next token. `None` if there is none. `any_of` are the names that the waiter has waited for.
@@ -28,6 +31,15 @@ impl LeaseTable {
         Some(token)
     }
 
+    /// `None` before the bootstrap, and after the largest token.
+    pub(super) fn next_token(&self) -> Option<Token> {
+        let last = self.last_token?;
+        if self.version() < DOUBLE_TOKENS_VERSION {
+            return last.get().checked_add(1).map(Token::new);
+        }
+        last.next()
+    }
+
     /// Takes the next token, and reports the grant. The caller puts the lease into the table.
     pub(super) fn new_lease(
         &mut self,
@@ -37,7 +49,7 @@ impl LeaseTable {
         from_queue: bool,
         set: Option<NameSet>,
     ) -> Option<LeaseRecord> {
-        let token = self.last_token.and_then(Token::next)?;
+        let token = self.next_token()?;
         #[cfg(feature = "test-support")]
         let token = self.artificial_token(token);
         let lease = ctx.lease_of(waiter, token);

@@ -62,8 +62,8 @@ pub const FOUNDERS_MAX: usize = 9;
 /// majority can't have written more entries than that: a million per second would take 12 days.
 pub(crate) const RECOVERY_INDEX_GAP: u64 = 1 << 40;
 /// Disaster recovery skips at least this number of tokens after the last one of the surviving copy, if the
-/// operator chooses where tokens continue. The lost majority can't have granted more leases than that.
-/// Otherwise tokens continue at the time of the wall clock, which passes this number in 4 s.
+/// operator chooses where tokens continue. That covers 16 million grants of the lost majority. Tokens also start
+/// above the wall clock, which passes this number in 4 s. A larger gap would put them ahead of the next new cluster.
 pub(crate) const RECOVERY_TOKEN_GAP: u64 = 1 << 32;
 
 /// The longest time that an agent works on a client's request.

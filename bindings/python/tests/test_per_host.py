@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import re
 import signal
@@ -95,7 +96,7 @@ def test_workers_share_one_agent_that_outlives_them_and_need_no_cluster_to_start
             assert [worker.end() for worker in workers[1:]] == [(0, "")] * 2
             lease.extend()
     with leasehold.per_host() as client, client.lock("x") as later:
-        assert later.token == lease.token + 1 and fleet.agents() == agents
+        assert later.token == math.nextafter(lease.token, math.inf) and fleet.agents() == agents
 
 
 def test_lease_survives_the_agent_and_the_last_worker_takes_the_vote_along(fleet: Fleet) -> None:

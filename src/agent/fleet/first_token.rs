@@ -30,6 +30,9 @@ use crate::{
     types::{NodeId, Token, floor_ms},
 };
 
+/// A replica may lack the last grants of its cluster, but not more than these.
+const UNSEEN_GRANTS_MAX: u64 = 1 << 20;
+
 /// The largest token of earlier clusters that an agent has seen. It outlives the nodes of the agent.
 #[derive(Default)]
 pub(crate) struct SeenToken(Mutex<Option<Token>>);
@@ -90,8 +93,8 @@ fn start_unix_ms(reports: &[ClockReport]) -> u64 {
     let mut clocks: Vec<u64> = reports.iter().map(|report| report.wall_unix_ms).collect();
     clocks.sort_unstable();
     let upper_median = clocks.get(clocks.len() / 2).copied().unwrap_or(0);
-    // A replica may lack the last grants of its cluster. So the tokens of one whole millisecond are left out.
-    let above_seen = reports.iter().filter_map(|report| Some(report.seen_token?.unix_ms() + 2));
+    let seen = reports.iter().filter_map(|report| report.seen_token);
+    let above_seen = seen.map(|token| token.after_grants(UNSEEN_GRANTS_MAX).unix_ms() + 1);
     above_seen.fold(upper_median, u64::max)
 }
 
@@ -158,5 +161,11 @@ mod tests {
         assert_eq!(start_unix_ms(&reports), 50);
         reports[2].seen_token = Some(Token::new(Token::floor_at(71).get() - 1));
         assert_eq!(start_unix_ms(&reports), 72);
+
+        // Tokens of today's size have larger steps.
+        let seen = Token::floor_at(1_800_000_000_000);
+        reports[1].seen_token = Some(seen);
+        let unseen = (0..UNSEEN_GRANTS_MAX).fold(seen, |token, _| token.next().unwrap());
+        assert!(Token::floor_at(start_unix_ms(&reports)) > unseen);
     }
 }

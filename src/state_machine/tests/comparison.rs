@@ -184,8 +184,12 @@ impl Comparison {
     fn command(&mut self, operation: &Operation) -> Option<Command> {
         let command = match operation {
             Operation::Bootstrap(n) => Command::Bootstrap {
-                // Sometimes so high that the tokens run out.
-                tokens_above: Token::new(if n % 4 == 0 { u64::MAX - u64::from(*n / 4 % 6) } else { 1 << 40 }),
+                // Sometimes so high that the tokens run out: with the step 1, or with that of format 7.
+                tokens_above: Token::new(match n % 8 {
+                    0 => u64::MAX - u64::from(*n / 8 % 6),
+                    4 => u64::MAX - 2_048 * u64::from(*n / 8 % 6),
+                    _ => 1 << 40,
+                }),
             },
             Operation::Acquire { name: n, agent: a, wait, lag, sent, mode, has_lock_delay, run } => {
                 let mode = mode_of(*mode);

@@ -13,7 +13,8 @@ use serde_json::Value;
 
 use crate::{
     harness::{
-        Cluster, LONG_TTL, NO_EARLIER_CLUSTER, Process, free_addresses, is_alive, leasehold, pause, wait_for,
+        Cluster, LONG_TTL, NO_EARLIER_CLUSTER, Process, free_addresses, is_alive, leasehold, pause,
+        token_after, wait_for,
     },
     single_agent::SingleAgent,
 };
@@ -86,10 +87,10 @@ fn leases_and_queues_survive_a_restart_of_all_agents() {
     // Tokens continue without a gap.
     let output = cluster.output(&["run", "other", "--", "sh", "-c", "echo $LEASEHOLD_TOKEN"]);
     let third_token: u64 = output.stdout.trim().parse().unwrap();
-    assert_eq!(third_token, token + 2);
+    assert_eq!(third_token, token_after(token_after(token)));
     holder.process.signal(Signal::INT);
     let (_, next_token) = waiter.wait_started();
-    assert_eq!(next_token, third_token + 1);
+    assert_eq!(next_token, token_after(third_token));
 }
 
 pub(crate) fn remove_time_left(report: &mut serde_json::Value) {

@@ -264,6 +264,13 @@ pub(crate) fn free_addresses<const N: usize>() -> [String; N] {
     listeners.map(|listener| listener.local_addr().unwrap().to_string())
 }
 
+/// The token of the grant after this one: the next double above each rounding of it.
+pub(crate) fn token_after(token: u64) -> u64 {
+    let nearest = token as f64;
+    let rounded_up = if (nearest as u64) < token { nearest.next_up() } else { nearest };
+    rounded_up.next_up() as u64
+}
+
 /// The JSON objects that were printed so far, one per line.
 pub(crate) fn json_lines(text: &str) -> Vec<Value> {
     let complete = text.rsplit_once('\n').map_or("", |(complete, _)| complete);

@@ -5,7 +5,7 @@
 //! the same name, so one must end.
 //!
 //! **The larger tokens win.** The tokens of a cluster start at the time of its bootstrap or its disaster recovery, in
-//! milliseconds × 2^20, and each grant adds one. So the cluster that began later is the *newer* one, however long the
+//! milliseconds × 2^20, and each grant adds a little. So the cluster that began later is the *newer* one, however long the
 //! older one goes on granting (rule L2). Storage that has seen a token of the newer cluster rejects all tokens of the
 //! older one, which is then of no use. Each agent tells others where its cluster stands: the next token is above
 //! [`KnownCluster::tokens_above`].
@@ -287,8 +287,8 @@ impl RecoveryWatch {
     }
 }
 
-/// The time of a recovery, in milliseconds since 1970. The tokens of a generation start at that time, and it takes 2^20
-/// grants to move them by one millisecond.
+/// The time of a recovery, in milliseconds since 1970. The tokens of a generation start at that time, and it takes
+/// thousands of grants to move them by one millisecond.
 fn recovered_at(later: &SeenCluster<'_>) -> u64 {
     later.known.tokens_above.map_or(u64::MAX, Token::unix_ms)
 }

@@ -117,7 +117,7 @@ impl ReferenceModel {
             Some(Outcome::Refused(CommandError::TableFull { max: self.limits.leases as u64 }))
         } else if !free && queue >= self.limits.waiters_per_name {
             Some(Outcome::Refused(CommandError::QueueFull { max: self.limits.waiters_per_name as u64 }))
-        } else if free && self.last_token == Some(u64::MAX) {
+        } else if free && self.next_token().is_none() {
             Some(Outcome::Refused(CommandError::OutOfTokens))
         } else if a.period_ms > 0 && !has_run && self.run_count() >= self.limits.runs {
             Some(Outcome::Refused(CommandError::RunsFull { max: self.limits.runs as u64 }))

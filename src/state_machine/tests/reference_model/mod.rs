@@ -164,6 +164,11 @@ impl ReferenceModel {
         Some(LockDelayInfo { agent: owner.agent, token, delay: Duration::from_millis(delay_ms) })
     }
 
+    fn next_token(&self) -> Option<Token> {
+        let last = self.last_token?;
+        if self.version < 7 { last.checked_add(1).map(Token::new) } else { Token::new(last).next() }
+    }
+
     fn grant(
         &mut self,
         at: usize,
@@ -172,7 +177,7 @@ impl ReferenceModel {
         from_queue: bool,
         out: &mut Vec<Event>,
     ) -> Option<NewHolder> {
-        let token = Token::new(self.last_token.unwrap().checked_add(1)?);
+        let token = self.next_token()?;
         self.last_token = Some(token.get());
         let lease = &mut self.leases[at];
         lease.token = Some(token);
@@ -273,7 +278,7 @@ impl ReferenceModel {
         let successor = successor.and_then(|agent| self.waiter_of(&name, agent));
         let returned = self.waiter_of(&name, &owner.agent).filter(|_| has_delay && revocation.is_none());
         if has_delay && returned.is_none() {
-            let key = self.last_token.unwrap().checked_add(1).map_or(token, Token::new);
+            let key = self.next_token().unwrap_or(token);
             self.last_token = self.last_token.max(Some(key.get()));
             out.push(Event::LockDelayStarted {
                 name: name.clone(),
@@ -400,9 +405,7 @@ impl ReferenceModel {
                         lease.last_failed_transfer = *attempt;
                         Outcome::NoSuchWaiter
                     }
-                    Some(_) if self.last_token == Some(u64::MAX) => {
-                        Outcome::Refused(CommandError::OutOfTokens)
-                    }
+                    Some(_) if self.next_token().is_none() => Outcome::Refused(CommandError::OutOfTokens),
                     chosen => {
                         let (name, _) = self.end_lease((index, wall), *id, EndReason::Transferred, None, out);
                         let to = self.grant_to_chosen_then_next((index, wall), &name, chosen, out).unwrap();

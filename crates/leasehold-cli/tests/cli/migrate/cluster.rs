@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
 use super::fixture::{Fixture, assert_needs_migration, assert_same_report, migrate, on_directory};
-use crate::harness::{TIMEOUT, wait_for};
+use crate::harness::{TIMEOUT, token_after, wait_for};
 
 struct Cluster {
     agents: BTreeMap<String, Agent>,
@@ -121,7 +121,8 @@ fn cluster_keeps_leases_queues_tokens_and_members_and_runs_on() {
     cluster.stop();
     cluster.start(&["a", "b", "c", "d"]);
     cluster.assert_old_state("expiring");
-    assert_eq!(cluster.next_token("d"), last_token + 3);
+    // With all members, the cluster has adopted the new format.
+    assert_eq!(cluster.next_token("d"), token_after(last_token + 2));
     cluster.stop();
 }
 

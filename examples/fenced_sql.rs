@@ -24,8 +24,7 @@ use tokio_postgres::{Client, IsolationLevel, NoTls, Transaction, error::SqlState
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
-const CREATE_TABLE: &str =
-    "CREATE TABLE IF NOT EXISTS fence (name TEXT PRIMARY KEY, token BIGINT NOT NULL, writes BIGINT NOT NULL)";
+const CREATE_TABLE: &str = "CREATE TABLE IF NOT EXISTS fence (name TEXT NOT NULL PRIMARY KEY, token BIGINT NOT NULL, writes BIGINT NOT NULL)";
 const ADD_ROW: &str =
     "INSERT INTO fence (name, token, writes) VALUES ($1, 0, 0) ON CONFLICT (name) DO NOTHING";
 const OPEN: &str = "UPDATE fence SET token = $2, writes = writes + 1 WHERE name = $1 AND token <= $2";

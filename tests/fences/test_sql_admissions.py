@@ -3,7 +3,7 @@
 from contextlib import nullcontext, suppress
 
 import pytest
-from databases import IS_FULL, MariaDB, PostgreSQL, SQLite
+from databases import IS_FULL, MariaDB, MySQL, PostgreSQL, SQLite
 from leasehold import Rejected, SqlFence, UnknownEffect
 from orders import NEW_TOKEN, OLD_TOKEN
 from sql_bank import WRITE, can_admit, on
@@ -153,7 +153,8 @@ if IS_FULL:
 
     on_django = [way for way in WAYS if issubclass(way[1], Django)]
 
-    @on([way for way in on_django if issubclass(way[0], MariaDB)])
+    # The MariaDB of the tests has no table for procedures.
+    @on([way for way in on_django if way[0] is MySQL])
     def test_django_commits_no_write_after_a_procedure_has_ended_the_transaction(bank):
         user = bank.user()
         bank.run("DROP PROCEDURE IF EXISTS finish", "CREATE PROCEDURE finish() COMMIT")

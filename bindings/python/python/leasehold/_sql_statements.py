@@ -97,9 +97,9 @@ class Dialect:
     """Adds the row of a name with token 0. It must never change a row that exists."""
 
 
-_CREATE_TABLE = (
-    "CREATE TABLE IF NOT EXISTS fence (name TEXT PRIMARY KEY, token BIGINT NOT NULL, writes BIGINT NOT NULL)"
-)
+# SQLite allows NULL in a primary key, which Alembic would try to change.
+_CREATE_TABLE = """CREATE TABLE IF NOT EXISTS fence
+    (name TEXT NOT NULL PRIMARY KEY, token BIGINT NOT NULL, writes BIGINT NOT NULL)"""
 _INSERT_ROW = "INSERT INTO fence (name, token, writes) VALUES (:name, 0, 0)"
 
 POSTGRESQL = Dialect(

@@ -181,7 +181,7 @@ async fn take_turns(agent: &Agent, store: &Store) -> Result<()> {
 async fn append_while_held(agent: &Agent, store: &Store) -> Result<()> {
     let lease = agent.acquire(LEASE).await?;
     let mut writer = Writer::open(store, lease.token()).await?;
-    for number in 0_u64.. {
+    for number in 0..u64::MAX {
         tokio::time::sleep(INTERVAL).await;
         // Before each write. An old holder that goes on writing can keep its successor from opening the manifest.
         lease.check()?;

@@ -105,7 +105,7 @@ fn encode_message(kind: u8, versions: &RangeInclusive<u16>, body: &[u8]) -> Vec<
 }
 
 /// The format version of release 0.2.0. Stored data, and single messages on such a connection, may have an older one.
-const OLDEST_PEER_VERSION: u8 = 6;
+pub(crate) const OLDEST_PEER_VERSION: u8 = 6;
 
 /// The format versions that a program supports if it knows `newest`. A simulated program that writes old data only meets its own kind.
 fn supported_versions(newest: u8) -> RangeInclusive<u16> {

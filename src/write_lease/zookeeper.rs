@@ -27,7 +27,7 @@
 //! So it gets the addresses of each name. It also gets the name itself, unless the lookup is slow: a session can't get new
 //! addresses, and may outlive those of its servers.
 
-use std::{net::IpAddr, sync::Arc, time::Duration};
+use std::{mem::DropGuard, net::IpAddr, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
@@ -109,27 +109,6 @@ struct ZooKeeperStore {
 struct HeldNode {
     client: Client,
     path: String,
-}
-
-/// Puts a session back if the call fails or is dropped before it has created a node. A busy server may take as long for a
-/// new session as for the rest of the request.
-struct UnusedSession<'a> {
-    client: Option<Client>,
-    idle: &'a IdleConnection<Client>,
-}
-
-impl UnusedSession<'_> {
-    fn will_be_used(mut self) {
-        self.client = None;
-    }
-}
-
-impl Drop for UnusedSession<'_> {
-    fn drop(&mut self) {
-        if let Some(client) = self.client.take().filter(|client| !client.state().is_terminated()) {
-            self.idle.put(client);
-        }
-    }
 }
 
 impl ZooKeeperStore {
@@ -251,7 +230,14 @@ fn is_before(node: &str, sequence: i64) -> bool {
 impl Store for ZooKeeperStore {
     async fn acquire(&self, request: &StoreRequest) -> Result<Option<Token>, BoxError> {
         let client = self.session(request).await?;
-        let unused = UnusedSession { client: Some(client.clone()), idle: &self.idle };
+
+        // A session that creates no node serves the next acquire, also if this one is cancelled. A busy server may take
+        // as long for a new session as for the rest of the request.
+        let unused = DropGuard::new(client.clone(), |client| {
+            if !client.state().is_terminated() {
+                self.idle.put(client);
+            }
+        });
         let directory = directory(request);
         let deadline = SystemClock.now() + request.ttl;
         match client.list_children(&directory).await {
@@ -260,7 +246,8 @@ impl Store for ZooKeeperStore {
             Err(ZooKeeperError::NoNode) => create_directory(&client, &directory).await?,
             Err(error) => return Err(classify(error)),
         }
-        unused.will_be_used();
+        DropGuard::dismiss(unused);
+
         // If the answer is lost, the session is dropped, and its node with it.
         let options = CreateMode::EphemeralSequential.with_acls(Acls::anyone_all());
         let (stat, sequence) =

@@ -33,16 +33,16 @@ use crate::{
     },
     runtime::{self, BoxFuture, Tasks},
     state_machine::Outcome,
-    transport::{Caller, ConnectionClass, Handler, Method, RequestRefusal, Role, Transport},
+    transport::{
+        Caller, ConnectionClass, Handler, Method, RequestRefusal, Role, Transport,
+        handshake::OLDEST_PEER_VERSION,
+    },
     types::{
         ClusterId, NodeId,
         limits::{REQUEST_BYTES_MAX, REQUEST_TIMEOUT_MAX},
         user,
     },
 };
-
-/// The format version of the first release with relays.
-const RELAY_VERSION: u8 = 4;
 
 /// Handles the requests that arrive from the network. Until the node exists, it handles only the bootstrap,
 /// meetings, and questions about data directories.
@@ -363,8 +363,9 @@ impl Handler for AgentServer {
         payload: Bytes,
     ) -> BoxFuture<'a, Result<Bytes, RequestRefusal>> {
         // A member's request may have come through a relay that has a later release, and the relay passes the answer on as it is. All
-        // releases with relays read format 4. Raft's methods, which have the lower numbers, answer in the oldest format anyway.
-        let version = payload.first().map_or(RELAY_VERSION, |version| RELAY_VERSION.max(*version));
+        // peers read the format of the last release. Raft's methods, which have the lower numbers, answer in the oldest format anyway.
+        let version =
+            payload.first().map_or(OLDEST_PEER_VERSION, |version| OLDEST_PEER_VERSION.max(*version));
         if caller.role == Role::Member && version < caller.version && method.0 >= LEADER_REQUEST.0 {
             return Box::pin(async move {
                 self.handle(&Caller { version, ..caller.clone() }, method, payload).await

@@ -2,7 +2,7 @@
 //!
 //! `run_seeds` gives its function only a seed, and the function builds the run. So the variation reaches the run through its thread.
 
-use std::{cell::RefCell, time::Duration};
+use std::{cell::RefCell, mem::DropGuard, time::Duration};
 
 /// How a run differs from its settings.
 #[derive(Debug, Clone, Default)]
@@ -31,13 +31,8 @@ pub(in crate::chaos) fn with<T>(
     special: Option<(usize, Variation)>,
     call: impl FnOnce() -> T,
 ) -> T {
-    struct Restore(Option<Call>);
-    impl Drop for Restore {
-        fn drop(&mut self) {
-            CALL.set(self.0.take());
-        }
-    }
-    let _restore = Restore(CALL.replace(Some(Call { runs: 0, usual: usual.clone(), special })));
+    let outer = CALL.replace(Some(Call { runs: 0, usual: usual.clone(), special }));
+    let _restore = DropGuard::new(outer, |outer| CALL.set(outer));
     call()
 }
 

@@ -64,7 +64,7 @@ async fn a_secret_certificates_and_tickets_negotiate_x25519_in_one_round_trip() 
     }
 }
 
-/// Up to 0.1.7, both sides supported all groups.
+/// Other programs, such as the clients for HTTPS, offer all groups.
 #[tokio::test]
 async fn a_peer_with_all_groups_negotiates_x25519_in_both_directions() {
     let authority = Authority::new();

@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    mem::DropGuard,
     net::{IpAddr, SocketAddr},
     sync::{
         Arc, Mutex,
@@ -44,26 +45,13 @@ pub(super) struct ReportingConnector<C> {
 
 impl<C: HttpConnector> HttpConnector for ReportingConnector<C> {
     fn call(&self, request: HttpRequest) -> HttpConnectorFuture {
-        let (response, unanswered) =
-            (self.connector.call(request), Unanswered(Some(self.resolver.failures.clone())));
-        HttpConnectorFuture::new(async move { response.await.inspect(|_| unanswered.forget()) })
-    }
-}
+        let response = self.connector.call(request);
 
-/// Counts a failure when it is dropped.
-struct Unanswered(Option<Arc<AtomicU64>>);
-
-impl Unanswered {
-    fn forget(mut self) {
-        self.0 = None;
-    }
-}
-
-impl Drop for Unanswered {
-    fn drop(&mut self) {
-        if let Some(failures) = &self.0 {
+        // A request that is dropped counts as a failure, too.
+        let failure = DropGuard::new(self.resolver.failures.clone(), |failures| {
             failures.fetch_add(1, Ordering::Relaxed);
-        }
+        });
+        HttpConnectorFuture::new(async move { response.await.inspect(|_| drop(DropGuard::dismiss(failure))) })
     }
 }
 

@@ -63,15 +63,17 @@ pub fn pem_lines(bytes: &[u8]) -> String {
 /// # Errors
 /// The cause and the remedy.
 pub(crate) fn check_pem_is_whole(bytes: &[u8], certificates: usize) -> Result<(), &'static str> {
-    // DER and UTF-16 have zero bytes, and a file that is only in UTF-16 has no such words in UTF-8.
-    if bytes.contains(&0) && String::from_utf8_lossy(bytes).contains("-----BEGIN") {
+    // DER and UTF-16 have zero bytes. In a file that begins in UTF-16, anything else turns into foreign characters.
+    let text = pem_lines(bytes);
+    let is_utf_16 = UTF_8.decode(bytes).1 != UTF_8;
+    let is_mixed = if is_utf_16 { !text.is_ascii() } else { text.contains('\0') };
+    if is_mixed {
         return Err(
-            "a part of it is in UTF-16 or DER, and would be skipped; save each certificate as PEM in UTF-8, and join them again",
+            "a part of it may be in UTF-16 or DER, and would be skipped; save each certificate as PEM in UTF-8, and join them again",
         );
     }
 
     // Each certificate has a first and a last line.
-    let text = pem_lines(bytes);
     if text.matches("CERTIFICATE-----").count() > 2 * certificates || text.contains("PKCS7-----") {
         return Err(
             "one of its certificates would be skipped; each must begin with a line that has only -----BEGIN CERTIFICATE-----",

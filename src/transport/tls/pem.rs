@@ -126,6 +126,7 @@ mod tests {
             ([first.as_bytes(), &utf_16(&second)].concat(), "UTF-16"),
             ([&with_mark(&first), second.as_bytes()].concat(), "UTF-16"),
             ([first.as_bytes(), new.der()].concat(), "DER"),
+            ([&with_mark(&first), &new.der()[..]].concat(), "DER"),
             ([old.der(), &b"\n"[..], second.as_bytes()].concat(), "DER"),
             (format!("{} {second}", first.trim_end()).into_bytes(), "BEGIN CERTIFICATE"),
             (format!("{first}{}", second.replace("CERT", "TRUSTED CERT")).into_bytes(), "BEGIN CERTIFICATE"),

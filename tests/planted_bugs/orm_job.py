@@ -39,7 +39,7 @@ class Django:
         self.entries = Entry.objects
 
     def take_over(self, lease: leasehold.Lease) -> int:
-        self.fence = leasehold.SqlFence.open(connection, lease.name, lease.token)
+        self.fence = leasehold.SqlFence.open(connection, lease)
         return int(self.entries.count())
 
     def append(self, token: int, entry: str) -> None:
@@ -64,7 +64,7 @@ class SqlAlchemy:
     def take_over(self, lease: leasehold.Lease) -> int:
         # The end of this block rolls back.
         with orm.Session(self.engine) as session:
-            self.fence = leasehold.SqlFence.open(session, lease.name, lease.token)
+            self.fence = leasehold.SqlFence.open(session, lease)
             return session.query(self.Entry).count()
 
     def append(self, token: int, entry: str) -> None:

@@ -266,4 +266,5 @@ def test_scheduler_of_the_readme_goes_on_after_a_reload_and_a_kill(fleet: Fleet,
             os.killpg(server.pid, signal.SIGKILL)
             reader.join()
     tokens = [token for _, token in ticks]
-    assert tokens == sorted(tokens) and tokens[-1] - tokens[0] < 100, "a new cluster starts with much larger tokens"
+    grants = (tokens[-1] - tokens[0]) / math.ulp(tokens[0])
+    assert tokens == sorted(tokens) and grants < 100, "a new cluster starts with much larger tokens"

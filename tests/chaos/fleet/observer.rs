@@ -7,7 +7,8 @@ use std::{
 
 use leasehold::{Lease, Token};
 
-/// A cluster's tokens start at the millisecond of its bootstrap, shifted by this many bits. So a token names its cluster.
+/// A cluster's tokens start at the millisecond of its bootstrap, shifted by this many bits. So a token names its cluster,
+/// as long as that has made fewer than 4,096 grants.
 const GRANT_BITS: u32 = 20;
 
 pub(super) fn cluster_of(token: Token) -> u64 {

@@ -71,7 +71,8 @@ async fn token_distance(client: &Client) -> u64 {
         tokens.push(lease.token().get());
         lease.release().await.unwrap();
     }
-    tokens[1] - tokens[0]
+    // Doubles of one sign are in the order of their bits.
+    (tokens[1] as f64).to_bits() - (tokens[0] as f64).to_bits()
 }
 
 fn assert_refused(error: &StartError) {

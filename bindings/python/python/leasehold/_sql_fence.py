@@ -77,7 +77,7 @@ class SqlFence:
         """Stores and commits the token. From then on, no earlier holder can write, so call it before your first read.
 
         Give a lease to fence all of its names; a subtree, a shared lease or a permit gets `Rejected`. Or give one name
-        and the token of an exclusive lease that covers it.
+        and the token of an exclusive lease that covers it, and call `lease.check()` afterwards.
 
         It adds the missing rows. Without the table `fence`, it raises `Rejected` with the statement that creates it. It
         raises `LeaseLost` if the given lease has ended by the commit. After an error, it is safe to call it again. It
@@ -312,7 +312,7 @@ def _check_lease(lease: Lease) -> None:
     if lease.subtrees:
         raise Rejected(
             f"the subtree {lease.subtrees[0]!r} can't be fenced, because the holders of names in it lock other rows; "
-            "call `SqlFence.open(connection, name, lease.token)` for each name that you use"
+            "call `SqlFence.open(connection, name, lease.token)` for each name that you use, then `lease.check()`"
         )
 
 

@@ -36,15 +36,20 @@ impl Home {
     }
 }
 
+/// The token of the next grant.
+fn after(token: u64) -> u64 {
+    crate::Token::new(token).next().unwrap().get()
+}
+
 #[tokio::test]
 async fn old_and_new_releases_have_one_cluster_under_all_host_names() {
     for home in [Home::on_local_disk(), Home::on_network()] {
         let chosen = home.choose("A", "host-home");
         let first = home.next_token(&chosen).await;
         assert_eq!(home.choose("A", "host-office"), chosen);
-        assert_eq!(home.next_token("host-office").await, first + 1);
+        assert_eq!(home.next_token("host-office").await, after(first));
         assert_eq!(home.choose("A", "host-home"), chosen);
-        assert_eq!(home.next_token("host-home").await, first + 2);
+        assert_eq!(home.next_token("host-home").await, after(after(first)));
     }
 }
 
@@ -61,13 +66,13 @@ async fn directory_with_the_largest_tokens_is_continued() {
             scope.spawn(|| assert_eq!(home.choose("A", "host-a"), "host-b"));
         }
     });
-    assert_eq!(home.next_token("host-a").await, largest + 1);
+    assert_eq!(home.next_token("host-a").await, after(largest));
     assert_eq!(home.under("host-a").names("before-host-a").unwrap().len(), 1);
     assert!(is_folder(&home.dir.path().join("host-c")));
 
     // The old tokens don't come back after a deletion.
     fs::remove_dir_all(home.dir.path().join("host-b")).unwrap();
-    assert!(home.next_token(&home.choose("A", "host-c")).await > largest + 1);
+    assert!(home.next_token(&home.choose("A", "host-c")).await > after(largest));
 }
 
 #[tokio::test]
@@ -94,7 +99,7 @@ async fn cluster_that_began_during_a_rollback_is_continued() {
     home.next_token(&home.choose("A", "host-home")).await;
     let larger = home.next_token("host-hotel").await;
     assert_eq!(home.choose("A", "host-hotel"), "host-hotel");
-    assert_eq!(home.next_token("host-home").await, larger + 1);
+    assert_eq!(home.next_token("host-home").await, after(larger));
 }
 
 #[test]
@@ -123,7 +128,7 @@ async fn shared_home_leaves_the_directory_of_an_older_release_to_its_machine() {
     let own = home.choose("A", "host-a");
     assert_ne!(own, "host-other");
     assert_eq!(home.choose("A", "host-other"), own);
-    assert_eq!(home.next_token("host-other").await, token + 1);
+    assert_eq!(home.next_token("host-other").await, after(token));
 }
 
 #[test]

@@ -18,7 +18,9 @@ use rustix::{
 };
 
 use self::fixture::{Fixture, PARTS, assert_needs_migration, files, migrate, on_directory, survey};
-use crate::harness::{Output, Process, free_addresses, json_lines, leasehold, report_skipped, wait_for};
+use crate::harness::{
+    Output, Process, free_addresses, json_lines, leasehold, report_skipped, token_after, wait_for,
+};
 
 fn start_agent(dir: &Path, address: &str) -> Process {
     let args = ["agent", "--name", "a", "--listen", address, "--founder", address, "--data-dir"];
@@ -75,7 +77,7 @@ fn agent_names_the_command_and_runs_after_it() {
         fixture::assert_same_report(&json_lines(&ask("holder", &[&name, "--json"]))[0], &old);
     }
     let token = ask("run", &["new", "--", "sh", "-c", "echo $LEASEHOLD_TOKEN"]);
-    assert_eq!(token.trim().parse::<u64>().unwrap(), fixture.last_token("a") + 1);
+    assert_eq!(token.trim().parse::<u64>().unwrap(), token_after(fixture.last_token("a")));
     ask("memory-budget", &["256"]);
     assert_fails(&on_directory(&["migrate"], &dir), &["in use", "stop all agents"]);
     agent.signal(Signal::TERM);

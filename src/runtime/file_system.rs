@@ -2,7 +2,7 @@
 
 use std::{fs::TryLockError, io};
 
-pub(crate) use self::system::{free_space, lock_file_options, rename, sync_dir, sync_file};
+pub(crate) use self::system::{lock_file_options, rename, sync_dir, sync_file};
 
 /// Whether a lock on a file was granted. False if another one is in the way.
 pub(crate) fn is_granted(attempt: Result<(), TryLockError>) -> io::Result<bool> {
@@ -10,6 +10,22 @@ pub(crate) fn is_granted(attempt: Result<(), TryLockError>) -> io::Result<bool> 
         Ok(()) => Ok(true),
         Err(TryLockError::WouldBlock) => Ok(false),
         Err(TryLockError::Error(error)) => Err(error),
+    }
+}
+
+/// The bytes that a user without privileges can still write to the disk of this path. `None` if that is unknown.
+#[cfg(any(feature = "http", all(feature = "tls", any(target_os = "linux", target_vendor = "apple"))))]
+pub(crate) fn free_space(path: &std::path::Path) -> Option<u64> {
+    cfg_select! {
+        // Neither std nor rustix can ask Windows.
+        windows => {
+            let _ = path;
+            None
+        }
+        _ => {
+            let disk = rustix::fs::statvfs(path).ok()?;
+            Some(disk.f_bavail.saturating_mul(disk.f_frsize))
+        }
     }
 }
 
@@ -41,12 +57,6 @@ mod system {
         let mut options = File::options();
         options.create(true).truncate(false).write(true);
         options
-    }
-
-    /// The bytes that a user without privileges can still write to the disk of this path. `None` if that is unknown.
-    pub(crate) fn free_space(path: &Path) -> Option<u64> {
-        let disk = rustix::fs::statvfs(path).ok()?;
-        Some(disk.f_bavail.saturating_mul(disk.f_frsize))
     }
 }
 
@@ -110,11 +120,6 @@ mod system {
         let mut options = File::options();
         options.create(true).truncate(false).write(true).share_mode(FILE_SHARE_READ | FILE_SHARE_WRITE);
         options
-    }
-
-    /// Neither std nor rustix can ask Windows.
-    pub(crate) fn free_space(_: &Path) -> Option<u64> {
-        None
     }
 
     fn open_for_writing(path: &Path) -> io::Result<File> {

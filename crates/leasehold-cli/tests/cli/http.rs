@@ -10,7 +10,7 @@ use std::{
 
 use rustix::process::Signal;
 
-use crate::harness::{NO_EARLIER_CLUSTER, Process, free_addresses, leasehold, wait_for};
+use crate::harness::{NO_EARLIER_CLUSTER, Process, command, free_addresses, leasehold, wait_for};
 
 /// An agent with `--http`, and the address of that port.
 fn start(listen: &str, founders: &str, data_dir: &Path) -> (Process, String) {
@@ -65,13 +65,13 @@ fn replaced_bearer_token_ends_without_a_signal_and_a_pipe_keeps_its_token() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("token");
     fs::write(&file, &old).unwrap();
+    let pipe = dir.path().join("pipe");
+    Process::spawn(command("mkfifo").arg(&pipe)).wait().assert(0, &[]);
 
     let mut agent = leasehold(&["agent", "--listen", &address, "--founder", &address, "--http", &http]);
-    agent.args(["--http-reader-token-file", "/dev/stdin", "--http-token-file"]).arg(&file);
-    let (reader, mut writer) = std::io::pipe().unwrap();
-    writer.write_all(piped.as_bytes()).unwrap();
-    drop(writer);
-    let agent = Process::spawn(agent.stdin(reader));
+    agent.arg("--http-reader-token-file").arg(&pipe).arg("--http-token-file").arg(&file);
+    let agent = Process::spawn(&mut agent);
+    fs::write(&pipe, &piped).unwrap();
     wait_for("the port for HTTP", || agent.stderr().contains("listening for HTTP").then_some(()));
 
     let is_accepted =

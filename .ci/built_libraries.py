@@ -24,15 +24,14 @@ def compiler_arguments(build: str, without: str | None = None) -> list[str]:
     messages = map(json.loads, subprocess.check_output(command, cwd=ROOT).splitlines())
     artifacts = [message for message in messages if "filenames" in message and not message["profile"]["test"]]
     files = {}
-    folders = set()
     # If there are two versions of a library, the later one counts.
     for artifact in sorted(artifacts, key=version):
         kind = artifact["target"]["kind"]
         # The libraries of macros and build scripts have no debug assertions.
         if kind == ["proc-macro"] or ({"lib", "rlib"} & {*kind} and artifact["profile"]["debug_assertions"]):
             files[artifact["target"]["name"]] = Path(artifact["filenames"][0])
-            # Each library has its own folder, and other libraries may need the earlier version.
-            folders.add(Path(artifact["filenames"][0]).parent)
 
+    # Each library has its own folder, and the named ones need the others.
+    folders = {Path(artifact["filenames"][0]).parent for artifact in artifacts}
     named = [f"--extern={name}={file}" for name, file in files.items() if name != without]
     return [f"-Ldependency={folder}" for folder in folders] + named

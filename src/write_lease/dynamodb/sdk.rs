@@ -100,7 +100,8 @@ pub(super) fn classify<E>(error: SdkError<E>, table: &str) -> BoxError
 where
     E: Error + ProvideErrorMetadata + Send + Sync + 'static,
 {
-    let text = describe(&error);
+    // The SDK gives each source of credentials a line, and a message has only one.
+    let text = Vec::from_iter(describe(&error).split_whitespace()).join(" ");
     let advice = match error.code().unwrap_or_default() {
         "ResourceNotFoundException" | "ValidationException" => format!(
             "this region must have the table {table:?}, with the partition key `name`, a string, and no sort key"

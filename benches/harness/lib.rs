@@ -22,3 +22,7 @@ pub type Error = Box<dyn std::error::Error + Send + Sync>;
 
 /// A result with any error.
 pub type Result<T> = std::result::Result<T, Error>;
+
+// Only the benchmark `cluster` uses it. It can't be a dev-dependency, because it is optional.
+#[cfg(feature = "allocations")]
+use stats_alloc as _;

@@ -53,6 +53,7 @@ impl Network {
 
 /// Contacts only this relay, the peers, and the system's name servers. iroh's presets would add public relays and
 /// publish the key, and its resolver would fall back to public name servers.
+#[allow(deprecated, reason = "ring lacks post-quantum algorithms, but aws-lc-rs is much larger")]
 async fn bind(key: SecretKey, relay: RelayUrl) -> Result<Endpoint> {
     let builder = Builder::empty()
         .crypto_provider(Arc::new(rustls::crypto::ring::default_provider()))

@@ -38,6 +38,11 @@ impl HealthReporter<'_> {
             Some(other) if other.has_same_origin(self.context.cluster) => health.rival_generation = conflict,
             _ => health.second_cluster = health.second_cluster.or(conflict),
         }
+        for warning in live.resolver.iter().flat_map(|resolver| resolver.query_warnings()) {
+            if !health.warnings.contains(&warning) {
+                health.warnings.push(warning);
+            }
+        }
         health.is_changing |= !lifecycle.is_running();
         Ok(health)
     }

@@ -5,14 +5,19 @@
 //! they may lead to further agents, but their number proves nothing.
 //!
 //! The system sends one query for each kind of record, and reports success if only one of them fails. So an answer with
-//! one kind of addresses may hide all agents of the other kind.
+//! one kind of addresses may hide all agents of the other kind. That is no concern of a machine without IPv6, which can't
+//! share a fleet with agents that have nothing else.
 
-use std::{fs, io, net::SocketAddr, time::Duration};
+use std::{
+    fs, io,
+    net::{Ipv6Addr, SocketAddr},
+    time::Duration,
+};
 
 use dns_lookup::{AddrFamily, AddrInfoHints, LookupErrorKind, getaddrinfo};
 use tokio::net::{TcpSocket, TcpStream};
 
-use crate::runtime;
+use crate::{config, runtime};
 
 /// The flag of `getaddrinfo` that asks for the full name. It has this value on all systems.
 const AI_CANONNAME: i32 = 2;
@@ -52,6 +57,10 @@ pub(crate) fn has_no_other_listener(host: &str, bound: SocketAddr) -> bool {
 
 /// Checks that this name, which has had only IPv6 or only IPv4 addresses, has no record of the other kind. Blocks.
 pub(crate) fn confirm_single_kind(name: &str, has_ipv6: bool) -> io::Result<()> {
+    if !has_ipv6 && !may_reach_ipv6_hosts() {
+        return Ok(());
+    }
+
     // That file has answered for both kinds. A query for the missing one would go on to a name server.
     if fs::read("/etc/hosts").is_ok_and(|file| lists(&String::from_utf8_lossy(&file), name)) {
         return Ok(());
@@ -83,6 +92,21 @@ pub(crate) fn confirm_single_kind(name: &str, has_ipv6: bool) -> io::Result<()> 
     }
 }
 
+/// False if this machine certainly has no IPv6 address for other machines. `AI_ADDRCONFIG` would count link-local ones.
+fn may_reach_ipv6_hosts() -> bool {
+    match fs::read_to_string("/proc/net/if_inet6") {
+        Ok(table) => has_routable_address(&table),
+        Err(_) => config::has_ipv6(),
+    }
+}
+
+/// Whether Linux's table of IPv6 addresses has one that is neither loopback nor link-local. An unreadable one counts.
+fn has_routable_address(table: &str) -> bool {
+    let is_local = |address: Ipv6Addr| address.is_loopback() || address.is_unicast_link_local();
+    let mut addresses = table.lines().filter_map(|line| line.split_whitespace().next());
+    addresses.any(|digits| !u128::from_str_radix(digits, 16).map(Ipv6Addr::from_bits).is_ok_and(is_local))
+}
+
 /// Whether this content of a hosts file has the name.
 fn lists(hosts_file: &str, name: &str) -> bool {
     let entries = hosts_file.lines().filter_map(|line| line.split('#').next());
@@ -92,6 +116,15 @@ fn lists(hosts_file: &str, name: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn loopback_and_link_local_addresses_reach_no_ipv6_host() {
+        let local = "00000000000000000000000000000001 01 80 10 80 lo\nfe800000000000000042acfffe110002 02 40 20 80 eth0\n";
+        assert!(!has_routable_address("") && !has_routable_address(local));
+        for other in ["fd000000000000000000000000000002 02 40 00 80 eth0", "unreadable"] {
+            assert!(has_routable_address(&format!("{local}{other}\n")), "{other}");
+        }
+    }
 
     #[test]
     fn hosts_file_lists_names_and_aliases_but_no_comments() {

@@ -32,6 +32,8 @@ const PEER_LIST: &str = "the list of peers";
 const ALIASES_MAX: usize = 2 * MEMBERS_MAX;
 /// The shortest time between two listings for new agents.
 const LISTING_PAUSE: Duration = Duration::from_millis(200);
+/// The time between two checks of a member whether the name service answers both kinds of queries.
+const QUERY_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Where an agent looks for others, according to its settings.
 pub(crate) struct Sources {
@@ -70,6 +72,8 @@ pub(crate) struct Resolver {
     last_hosts: Mutex<BTreeSet<String>>,
     /// The names that had only one kind of addresses in the last listing, and whether that was IPv6.
     single_kinds: Mutex<Vec<(String, bool)>>,
+    /// The result of the last check of those names.
+    failed_queries: Mutex<Failures>,
     /// The addresses of agents that have answered at another listed host, each with that host. The latest comes first. Such an
     /// address is usually a name, which has no host any more when its agent is gone.
     answered_at: Mutex<VecDeque<(String, String)>>,
@@ -141,6 +145,7 @@ impl Resolver {
             has_warned_of_capped_answers: AtomicBool::new(false),
             last_hosts: Mutex::default(),
             single_kinds: Mutex::default(),
+            failed_queries: Mutex::default(),
             answered_at: Mutex::default(),
             unlisted_caller: Notify::new(),
         }
@@ -210,6 +215,34 @@ impl Resolver {
             Some((name, error.to_string()))
         });
         join_all(checks).await.into_iter().flatten().collect()
+    }
+
+    /// Repeats [`find_failed_queries`](Self::find_failed_queries). A failure does a working cluster no harm, so nobody would notice
+    /// it before it blocks the next bootstrap. Runs until it is dropped.
+    pub(crate) async fn watch_queries(&self) {
+        if self.discovery.names.is_empty() && !self.discovery.has_complete_peers() {
+            return;
+        }
+
+        loop {
+            let failures = self.find_failed_queries().await;
+            let was_healthy = std::mem::replace(&mut *lock(&self.failed_queries), failures).is_empty();
+            if was_healthy && let Some(warning) = self.query_warnings().first() {
+                runtime::log_limited!(warn, "{warning}");
+            }
+            runtime::sleep(QUERY_CHECK_INTERVAL).await;
+        }
+    }
+
+    /// What [`watch_queries`](Self::watch_queries) has found, for an operator.
+    pub(crate) fn query_warnings(&self) -> Vec<String> {
+        let describe = |(name, failure)| {
+            format!(
+                "no new cluster could form, because the name service fails for {name}: {failure}; repair the name server, which \
+                 must also answer when a name has no such record"
+            )
+        };
+        lock(&self.failed_queries).iter().map(describe).collect()
     }
 
     fn warn_of_capped_answers(&self, addresses: usize) {

@@ -41,6 +41,14 @@ pub(super) async fn run(
         transport: context.transport.clone(),
         earliest: cluster.older_leases_end,
     }));
+    if context.settings.backends.is_tcp() {
+        let live = context.live.clone();
+        context.tasks.spawn(async move {
+            if let Some(resolver) = &live.resolver {
+                resolver.watch_queries().await;
+            }
+        });
+    }
     if !context.settings.backends.is_in_process() {
         context.tasks.spawn(wall_clocks::compare_with_leader(context.clone()));
     }

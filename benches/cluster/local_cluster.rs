@@ -40,11 +40,12 @@ pub(crate) fn agent_builder(
         .listen(&addresses[at])
         .timing(timing)
         .quotas(quotas)
+        .discover(addresses)
+        .expect(addresses.len())
+        .voters_max(5)
         .start_within(Duration::from_secs(60));
-    let founders = &addresses[..addresses.len().min(5)];
-    let builder = if at < founders.len() { builder.founders(founders) } else { builder.join(founders) };
     match folder {
-        Some(folder) => builder.data_dir(folder.join(format!("agent-{at}"))),
+        Some(folder) => builder.data_dir(folder.join(format!("agent-{at}"))).danger_holders_gone(),
         None => builder,
     }
 }

@@ -44,12 +44,7 @@ pub(crate) trait Backend: Send + Sync {
     fn routed_address(&self) -> Option<String>;
 
     /// Opens the storage of the agent with this name. New storage gets this node id.
-    fn open(
-        &self,
-        name: &AgentName,
-        new_node_id: NodeId,
-        renews_unused: bool,
-    ) -> Result<Storage, StorageError>;
+    fn open(&self, name: &AgentName, new_node_id: NodeId) -> Result<Storage, StorageError>;
 
     /// Gives the storage to a new member.
     fn begin_new_member(&self);
@@ -228,25 +223,19 @@ impl Backends {
         tcp
     }
 
-    /// Opens the storage of the agent with this name. If it `renews_unused`, storage without a cluster gets a new node id.
-    pub(crate) async fn open(
-        &self,
-        name: &AgentName,
-        renews_unused: bool,
-    ) -> Result<MemberStorage, StartError> {
+    /// Opens the storage of the agent with this name. Storage without a cluster gets a new node id.
+    pub(crate) async fn open(&self, name: &AgentName) -> Result<MemberStorage, StartError> {
         let new_node_id = NodeId::from_bits(runtime::random_u64());
         if let Some(backend) = &self.backend {
-            let storage = backend.open(name, new_node_id, renews_unused)?;
+            let storage = backend.open(name, new_node_id)?;
             let mut storage = MemberStorage::new(Path::new("the simulated disk"), storage)?;
             storage.identity_store = storage.identity_store.filter(|_| backend.is_durable());
             return Ok(storage);
         }
         let Some(path) = self.data_dir() else { return Ok(MemberStorage::in_memory(new_node_id)) };
         let (name, wrap) = (name.clone(), self.wrap_journal.clone());
-        let opened = runtime::spawn_blocking(move || {
-            MemberStorage::on_disk(&path, &name, new_node_id, renews_unused, wrap)
-        })
-        .await;
+        let opened =
+            runtime::spawn_blocking(move || MemberStorage::on_disk(&path, &name, new_node_id, wrap)).await;
         Ok(opened.map_err(|_| StartError::Stopped)??)
     }
 
@@ -288,7 +277,6 @@ impl MemberStorage {
         path: &Path,
         name: &AgentName,
         new_node_id: NodeId,
-        renews_unused: bool,
         wrap: Option<super::hooks::WrapJournal>,
     ) -> Result<Self, StorageError> {
         let directory = Arc::new(DataDir::open(path)?);
@@ -296,7 +284,7 @@ impl MemberStorage {
         let (journal, recovered) = DiskJournal::open(&directory)?;
         let is_unused =
             identity.cluster_id.is_none() && recovered.vote.is_none() && recovered.entries.is_empty();
-        if renews_unused && is_unused && identity.node_id != new_node_id {
+        if is_unused && identity.node_id != new_node_id {
             identity = StoredIdentity::new(new_node_id, name);
             directory.replace_unused_identity(identity.clone())?;
         }

@@ -8,6 +8,7 @@ mod secret;
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
+use self::check::Spelling;
 use super::{Agent, backends::Backends};
 use crate::{
     config::{Peers, Quotas, Timing},
@@ -39,9 +40,8 @@ const DEFAULT_FORGET_AFTER: Duration = Duration::from_secs(5 * 60);
 /// | [`expect`](Self::expect) | none: wait for [`Agent::init`] | with how many discovered agents a cluster forms by itself |
 /// | [`cluster_name`](Self::cluster_name) | none | keeps deployments with the same secret apart |
 /// | [`listen`](Self::listen) | with `discover`, its port; with `lan`, a free one; otherwise required | the address to listen on |
-/// | [`founders`](Self::founders) | none | the agents that form a new cluster |
-/// | [`missing_founders`](Self::missing_founders) | none | founders whose machines are missing at the first start |
-/// | [`join`](Self::join) | none | members of an existing cluster; without `peers` or `lan`, set one of `discover`, `founders` and this |
+/// | [`founders`](Self::founders) | none | short for `discover` with `expect` of all its entries |
+/// | [`join`](Self::join) | none | short for `discover`; without `peers` or `lan`, set one of `discover`, `founders` and this |
 /// | [`learner_only`](Self::learner_only) | `false` | whether the agent never votes |
 /// | [`zone`](Self::zone) | the host of its address | the agents that can fail together |
 /// | [`advertise`](Self::advertise) | the discovered or listening address | the address at which the others reach the agent |
@@ -85,15 +85,16 @@ pub struct AgentBuilder {
     listen: Option<String>,
     advertise: Option<String>,
     founders: Vec<String>,
-    missing_founders: Vec<String>,
     join: Vec<String>,
+    spelling: Spelling,
     learner_only: bool,
     zone: Option<String>,
     voters_max: usize,
     voters_min: Option<usize>,
     pub(super) dead_after: Option<Duration>,
     forget_after: Duration,
-    fixed_membership: bool,
+    /// Whether all agents of a new cluster vote also if they are two or four. For clusters that tests make.
+    pub(crate) allows_even_voters: bool,
     timing: Timing,
     /// Replaces that of `timing`.
     ttl: Option<Duration>,
@@ -121,15 +122,15 @@ impl Default for AgentBuilder {
             listen: None,
             advertise: None,
             founders: Vec::new(),
-            missing_founders: Vec::new(),
             join: Vec::new(),
+            spelling: Spelling::Discover,
             learner_only: false,
             zone: None,
             voters_max: DEFAULT_VOTERS_MAX,
             voters_min: None,
             dead_after: None,
             forget_after: DEFAULT_FORGET_AFTER,
-            fixed_membership: false,
+            allows_even_voters: false,
             timing: Timing::default(),
             ttl: None,
             holders_gone: false,
@@ -162,7 +163,7 @@ impl AgentBuilder {
     /// takes the first free one. It finds its own address by calling each listed one, and follows that address when it changes. If a
     /// name has both IPv4 and IPv6 addresses, only the IPv4 addresses count.
     ///
-    /// It waits until it is listed. An agent that will never be listed needs [`learner_only`](Self::learner_only), and either
+    /// It waits until it is listed, and fails to start if plain addresses lack it. An agent that will never be listed needs [`learner_only`](Self::learner_only), and either
     /// [`advertise`](Self::advertise) or a single address in [`listen`](Self::listen).
     ///
     /// If the list has other machines, and this machine's own name resolves to loopback, the agent takes its address in their
@@ -181,8 +182,8 @@ impl AgentBuilder {
     /// [`listen`](Self::listen) or a [stream network](Self::stream_network). See [the manual](crate::guide::peer_to_peer).
     ///
     /// - A [complete](Peers::complete) list works as [`discover`](Self::discover) does.
-    /// - With [hints](Peers::hints), the agent joins the cluster of any peer that answers. One peer creates it, with [`Agent::init`];
-    ///   or [`founders`](Self::founders) do. [`expect`](Self::expect) is refused.
+    /// - With [hints](Peers::hints), the agent joins the cluster of any peer that answers. One peer creates it, with [`Agent::init`].
+    ///   [`expect`](Self::expect) is refused.
     /// - With both kinds, only the complete list forms a cluster, and the agent waits until that list has it.
     pub fn peers(mut self, peers: &Peers) -> Self {
         self.peers.push(peers.clone());
@@ -192,6 +193,9 @@ impl AgentBuilder {
     /// Forms a cluster without an operator, when [discovery](Self::discover) lists at least this many agents, all listed ones
     /// answer, and none of them knows a cluster. Use three or five. The first grant comes [`ttl_max`](Self::ttl_max) later.
     /// Until then the cluster changes no members, so a shutdown counts as a crash; there are no leases to lose yet.
+    ///
+    /// The list must have every agent that may vote. An agent waits outside the cluster while its list lacks such a member, or while
+    /// the list of a member lacks it. So extend the lists of the members before you start a new agent.
     ///
     /// In memory, a majority of this number is enough if one agent has survived the old cluster, and new agents have replaced most of
     /// the voters that it knew: they answer at those addresses, or under those names. All listed agents must still answer, so a fixed
@@ -237,9 +241,8 @@ impl AgentBuilder {
         self
     }
 
-    /// Makes [`Agent::shutdown`] leave the cluster, as [`Agent::leave`] does, however few voters remain. An agent with
-    /// [discovery](Self::discover) and without a data directory always does. A [founder](Self::founders) never does,
-    /// and refuses this setting.
+    /// Makes [`Agent::shutdown`] leave the cluster, as [`Agent::leave`] does, however few voters remain. An agent
+    /// without a data directory always does.
     ///
     /// Hazard: if all agents stop in turn, only the last one has the data.
     pub fn leave_on_stop(mut self, leaves: bool) -> Self {
@@ -260,48 +263,26 @@ impl AgentBuilder {
         self
     }
 
-    /// The addresses of the agents that form the cluster, including this one. Use three or five: the cluster works
-    /// while more than half of its voters run and are connected.
-    ///
-    /// An agent that is not among the founders joins their cluster. An agent that lost its data joins the others again. Give a
-    /// [`data_dir`](Self::data_dir) to all founders, or to none.
-    ///
-    /// Such a cluster doesn't shrink when an agent stops. Founders in memory keep most of the votes. So a single one is the
-    /// only voter, and each of its restarts forms a new cluster, which the other agents join.
-    ///
-    /// Hazard: if *all* founders lose their data directories, they form a new cluster. It gives way if the old one still
-    /// works, and calls them during the bootstrap wait. Behind a partition, a name can have two holders.
+    /// Short for [`discover`](Self::discover) with these addresses, and [`expect`](Self::expect) with their number. List every agent
+    /// that may vote, including this one. Use three or five: the cluster works while more than half of its voters run and are
+    /// connected.
     pub fn founders<S: Into<String>>(mut self, addresses: impl IntoIterator<Item = S>) -> Self {
         self.founders = addresses.into_iter().map(Into::into).collect();
         self
     }
 
-    /// Founders that the cluster is formed without, because their machines are broken or not there yet. Give the same
-    /// list to all other founders; it must be fewer than half of them. A founder in this list that answers takes part
-    /// nevertheless. Later it joins the cluster with the same [`founders`](Self::founders). No effect after the first
-    /// start.
+    /// Short for [`discover`](Self::discover) with these addresses: the agent joins their cluster. So the list must have this agent,
+    /// too, unless it is [`learner_only`](Self::learner_only).
     ///
-    /// Hazard: if such a founder is only cut off, and has the data of an older cluster whose other founders have lost
-    /// theirs, that cluster is given up. Its leases end within [`ttl_max`](Self::ttl_max), for which the
-    /// new cluster waits; if they had a longer ttl, start the new one after that time.
-    pub fn missing_founders<S: Into<String>>(mut self, addresses: impl IntoIterator<Item = S>) -> Self {
-        self.missing_founders = addresses.into_iter().map(Into::into).collect();
-        self
-    }
-
-    /// Addresses of members of an existing cluster. The agent joins through any of them. It starts as a learner, and
-    /// becomes a voter when it has caught up and the cluster has fewer than [`voters_max`](Self::voters_max) voters.
-    ///
-    /// An agent that joined before and still has its data directory continues as the same member, even at another
-    /// address. If it is the only member of its cluster, and another cluster works at these addresses, it refuses to start, or
-    /// [stops](crate::Agent::stopped) when that cluster answers. Such an agent also waits while one of them is silent.
+    /// Beside [hints](Peers::hints) or mDNS, the addresses are further hints. Then [`Agent::init`] waits while one of them is silent.
     pub fn join<S: Into<String>>(mut self, addresses: impl IntoIterator<Item = S>) -> Self {
         self.join = addresses.into_iter().map(Into::into).collect();
         self
     }
 
     /// Makes the agent a permanent learner. It has all committed data, answers local reads and watches, and acquires
-    /// leases like any other agent, but it never votes. For agents that come and go, or that are far away.
+    /// leases like any other agent, but it never votes. For agents that come and go, are far away, are in no
+    /// list, or have another kind of storage than the voters. A data directory that has a vote keeps it.
     pub fn learner_only(mut self, learner_only: bool) -> Self {
         self.learner_only = learner_only;
         self
@@ -351,14 +332,12 @@ impl AgentBuilder {
     /// Without this setting the time is 30 s, but a learner that has caught up replaces a silent voter sooner: after six of the longest
     /// election timeouts (3.3 s), and at least 3 s. That takes twelve of them if both have had several brief outages lately. A voter that still
     /// answers, as with a hung disk, has the full 30 s. So by default the cluster survives the loss of one voter every 10 s, as long as
-    /// learners are left. With [`founders`](Self::founders) or [`join`](Self::join) and no discovery, the shorter time applies only if
-    /// both the voter and the learner have data directories.
+    /// learners are left.
     ///
-    /// A learner must answer throughout this time before it takes the vote of a healthy voter. It does so only if that leads to a majority
-    /// on disks, or to a quorum that outlasts each zone, and never takes the vote of a founder in memory. Each time that a zone returns
-    /// and does so, its next wait doubles, up to 10 minutes.
+    /// A learner must answer throughout this time before it takes the vote of a healthy voter. It does so only if that leads to a quorum
+    /// that outlasts each zone. Each time that a zone returns and does so, its next wait doubles, up to 10 minutes.
     ///
-    /// In a fleet, two cases don't wait for this time. A silent voter in memory is replaced as soon as discovery no longer lists it.
+    /// With a complete list, two cases don't wait for this time. A silent voter in memory is replaced as soon as discovery no longer lists it.
     /// And an agent that returns without its data directory, under its old name and at another address, replaces its old node within
     /// seconds, once that node is unreachable and its address is out of DNS.
     ///
@@ -369,27 +348,21 @@ impl AgentBuilder {
     }
 
     /// How long a learner may be unreachable before the leader removes it. When it is back, it joins again.
-    /// Beside agents in memory, the last three members with data directories are never removed in this way.
     pub fn forget_after(mut self, span: Duration) -> Self {
         self.forget_after = span;
-        self
-    }
-
-    /// **Danger.** Fixes the membership to the founders: no agent joins, no dead voter is replaced, and an agent that
-    /// lost its data directory can't come back. For clusters whose members are managed by hand. Use the same setting
-    /// for all agents.
-    pub fn danger_fixed_membership(mut self) -> Self {
-        self.fixed_membership = true;
         self
     }
 
     /// The directory for this member's log, vote and identity. Created if it is missing.
     ///
     /// Without one, the agent keeps everything in memory and is a new member after each start. If a majority of such
-    /// agents ends at once, all leases are lost, and the founders form a new cluster by themselves.
+    /// agents ends at once, all leases are lost, and with [`expect`](Self::expect) a new cluster forms by itself.
+    ///
+    /// All agents that may vote have data directories, or none has. An agent of the other kind waits outside the cluster, unless it
+    /// is [`learner_only`](Self::learner_only).
     ///
     /// The agent checks whether the directory is a [copy](crate::operations::recovery). On macOS, a file with another inode number
-    /// counts as one, so use a file system with stable numbers, such as APFS. With discovery or mDNS, machines may boot from one image
+    /// counts as one, so use a file system with stable numbers, such as APFS. Machines may boot from one image
     /// of an agent that had no cluster yet; each becomes a member of its own.
     ///
     /// Hazard: without data directories, no two agents with the same name may run at the same time. The agents would take
@@ -412,7 +385,8 @@ impl AgentBuilder {
     }
 
     /// **Danger.** You vouch that no lease of an earlier cluster is held whenever this agent forms a new one. That
-    /// cluster skips the bootstrap wait, also after a loss of all data directories. For tests; needs a data directory.
+    /// cluster skips the bootstrap wait, also after a loss of all data directories. So
+    /// [`expect`](Self::expect) implies no limit of the ttl. For tests; needs a data directory.
     pub fn danger_holders_gone(mut self) -> Self {
         self.holders_gone = true;
         self
@@ -458,7 +432,7 @@ impl AgentBuilder {
 
     /// The timeout of the start. After it, starting fails with [`StartError::NotReady`].
     ///
-    /// Allow the founders more than [`ttl_max`](Self::ttl_max): a new cluster is ready only after that.
+    /// Allow the first agents more than [`ttl_max`](Self::ttl_max): a new cluster is ready only after that.
     pub fn start_within(mut self, span: Duration) -> Self {
         self.start_within = Some(span);
         self
@@ -506,7 +480,7 @@ impl AgentBuilder {
     }
 
     /// Starts the agent. Returns when it has formed or joined the cluster, there is a leader, and the agent can acquire
-    /// leases. The other founders must be started too; until then, a `warn` event names the missing ones and the reason. To do
+    /// leases. The other agents must be started too; until then, a `warn` event names the missing ones and the reason. To do
     /// something else meanwhile, use [`start_in_background`](Self::start_in_background).
     ///
     /// Without a data directory, a restarted agent also waits until it has taken the place of its former self. So to
@@ -538,6 +512,7 @@ impl AgentBuilder {
 
     fn start_boxed(mut self) -> BoxFuture<'static, Result<Agent, StartError>> {
         self.split_lists();
+        self.spell_out_list();
         // Now, because the rest of the start runs beside the program, which may change its directory.
         let unclear_path = self.backends.data_dir.as_ref().and_then(|path| {
             let source = Arc::new(std::io::Error::other(path.check().err()?.to_string()));

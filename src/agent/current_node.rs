@@ -20,7 +20,7 @@ use crate::{
     config::Timing,
     error::StartError,
     lease::{Answer, Requester, UsualAnswers},
-    rpc::{Cause, Detail, Request, RequestError, StatusReport},
+    rpc::{Detail, Request, RequestError, StatusReport},
     runtime::{self, BoxFuture, Tasks, clock::Clock, lock, watch},
     types::{AgentName, ClusterId, NodeId},
 };
@@ -164,11 +164,10 @@ impl CurrentNode {
             Err(runtime::TimedOut) if self.get().is_some() => {
                 Err(self.lost(&format!("there is no new one yet: {}", self.start().progress.description())))
             }
-            Err(runtime::TimedOut) if self.settings.discovery().is_some() => {
+            Err(runtime::TimedOut) => {
                 let wait = self.start().progress.description();
                 Err(RequestError::Unavailable(Detail::still_starting(wait)))
             }
-            Err(runtime::TimedOut) => Err(RequestError::Unavailable(Cause::Starting.with(STARTING))),
         }
     }
 

@@ -38,7 +38,7 @@ impl HealthReporter<'_> {
             Some(other) if other.has_same_origin(self.context.cluster) => health.rival_generation = conflict,
             _ => health.second_cluster = health.second_cluster.or(conflict),
         }
-        for warning in live.resolver.iter().flat_map(|resolver| resolver.query_warnings()) {
+        for warning in live.resolver.query_warnings() {
             if !health.warnings.contains(&warning) {
                 health.warnings.push(warning);
             }

@@ -45,7 +45,7 @@ use std::{
 use tokio::sync::oneshot;
 
 use self::{deadlines::Deadlines, expiry_proposer::ExpiryProposer};
-use super::{context::NodeContext, fleet::reopening::Reopening};
+use super::context::NodeContext;
 use crate::{
     expiry::leader::LeaderExpiry,
     raft::{Consensus, ConsensusError, LeadershipProof, Replica},
@@ -67,7 +67,6 @@ pub(crate) struct Lessor {
     confirmations: Mutex<PendingConfirmations>,
     /// Only a founder has it.
     earliest_bootstrap: OnceLock<Moment>,
-    pub(super) reopening: Arc<Reopening>,
     tasks: Tasks,
 }
 
@@ -92,7 +91,6 @@ impl Lessor {
             deadlines,
             confirmations: Mutex::default(),
             earliest_bootstrap: OnceLock::new(),
-            reopening: Reopening::new(context),
             tasks,
         })
     }
@@ -106,10 +104,10 @@ impl Lessor {
         self.replica.read().table().is_bootstrapped()
     }
 
-    /// What is left of the bootstrap wait, of a new cluster or of one that reopens. `None` after it.
+    /// What is left of the bootstrap wait. `None` after it.
     pub(crate) fn time_to_bootstrap(&self) -> Option<Duration> {
         if self.is_bootstrapped() {
-            return self.reopening.time_left();
+            return None;
         }
         Some(
             self.earliest_bootstrap.get().map_or(Duration::ZERO, |earliest| earliest.since(self.clock.now())),

@@ -7,7 +7,7 @@ use super::{
     forming::{belonging::reasons::Hindrance, shared::SharedBelonging},
     membership::departure_kind::Departure,
     node::Node,
-    settings::{AgentSettings, StartMode},
+    settings::AgentSettings,
 };
 use crate::{
     admission::Admission,
@@ -24,9 +24,8 @@ use crate::{
 pub(crate) struct LiveState {
     pub(super) settings: Arc<AgentSettings>,
     pub(super) address: OwnAddress,
-    /// `None` without discovery.
-    pub(super) resolver: Option<Resolver>,
-    /// Its hints are among those of the start mode.
+    pub(super) resolver: Resolver,
+    /// Its hints are among those of the resolver.
     pub(super) lan: Option<Lan>,
     pub(super) belonging: SharedBelonging,
     /// Whether the agent wants no vote for now, because its process may be killed soon.
@@ -40,48 +39,28 @@ pub(crate) struct LiveState {
 }
 
 impl LiveState {
-    /// The agents in the settings, or in the last listing. This agent may be one of them.
-    pub(super) fn listed_addresses(&self) -> Vec<String> {
-        match &self.resolver {
-            Some(resolver) => resolver.last_hosts(),
-            None => self.settings.start_mode.addresses(),
-        }
-    }
-
-    /// The agents in the settings or in the last listing, and the contacts that have answered. This agent may be one of them.
+    /// The agents in the last listing, and the contacts that have answered. This agent may be one of them.
     pub(super) fn known_addresses(&self) -> Vec<String> {
-        self.listed_addresses().into_iter().chain(self.belonging.kin()).collect()
+        self.resolver.last_hosts().into_iter().chain(self.belonging.kin()).collect()
     }
 
-    /// The founders, if this agent is one of them.
-    pub(super) fn own_founders(&self) -> Option<&[String]> {
-        match &self.settings.start_mode {
-            StartMode::Bootstrap(founders) => Some(founders),
-            StartMode::Discover(it) if it.founders.contains(&self.address.get()) => Some(&it.founders),
-            _ => None,
-        }
-    }
-
-    /// What becomes of this agent's membership when it is shut down. `None` if it stays as it is.
-    pub(super) fn departure_on_stop(&self) -> Option<Departure> {
+    /// What becomes of this agent's membership when it is shut down.
+    pub(super) fn departure_on_stop(&self) -> Departure {
         let settings = &self.settings;
-        match settings.discovery() {
-            Some(_) if !settings.backends.is_durable() && self.own_founders().is_none() => {
-                Some(Departure::ForGood)
-            }
-            _ if settings.leaves_on_stop => Some(Departure::Leave),
-            Some(_) if settings.backends.is_durable() => {
-                Some(Departure::MayReturn { voters_min: settings.voters_min() })
-            }
-            _ => None,
+        if !settings.backends.is_durable() {
+            Departure::ForGood
+        } else if settings.leaves_on_stop {
+            Departure::Leave
+        } else {
+            Departure::MayReturn { voters_min: settings.voters_min() }
         }
     }
 
     pub(super) fn profile(&self) -> MemberProfile {
         MemberProfile {
             zone: self.settings.zone.clone(),
-            is_founder: self.own_founders().is_some(),
-            expect: self.settings.discovery().and_then(|discovery| discovery.expect),
+            is_founder: false,
+            expect: self.settings.discovery.expect,
         }
     }
 

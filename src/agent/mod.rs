@@ -240,7 +240,7 @@ impl Agent {
     /// must join first.
     ///
     /// A listed agent that refuses this one, as for another secret or cluster name, counts as a working cluster, unless most listed agents
-    /// accept this one. A blocked port can't be told from a replica without an agent. With only hints, founders or members to join, the
+    /// accept this one. A blocked port can't be told from a replica without an agent. With only hints, the
     /// lack of a leader doesn't count.
     #[must_use]
     pub fn allows_rollout(&self) -> bool {
@@ -278,7 +278,7 @@ impl Agent {
 
     fn init_boxed(&self, holders_gone: bool) -> BoxFuture<'_, Result<ClusterId, InitError>> {
         let current = &self.shared.current;
-        let has_hints = current.settings().discovery().is_some_and(|discovery| discovery.has_hints());
+        let has_hints = current.settings().discovery.has_hints();
         Box::pin(crate::lease::repeat_init(
             current.settings().clock.as_ref(),
             if has_hints { crate::config::timers::INIT_TIME_WITH_HINTS } else { INIT_TIMEOUT },

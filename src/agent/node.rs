@@ -138,7 +138,6 @@ impl Node {
             tasks.spawn(keep_connections_ready(self.consensus().clone(), self.context.transport.clone()));
         }
         tasks.spawn(live.renewer.clone().run(self.router.clone()));
-        tasks.spawn(self.lessor.reopening.clone().run());
         tasks.spawn(older_leases::pass_on(self.context.clone()));
         tasks.spawn(TtlLimit::new(&self.context).report_adoption());
         let node = self.clone();
@@ -228,10 +227,10 @@ impl Node {
 
         let members = || self.consensus().membership().members;
         let votes = || members().get(&self.id()).is_some_and(|seat| seat.is_voter);
-        let departure = match self.context.live.departure_on_stop().filter(|_| members().len() != 1) {
-            Some(departure @ Departure::MayReturn { .. }) => departure,
-            Some(_) => Departure::Standby,
-            None => return,
+        let departure = match self.context.live.departure_on_stop() {
+            _ if members().len() == 1 => return,
+            departure @ Departure::MayReturn { .. } => departure,
+            _ => Departure::Standby,
         };
         let (has_voted, within) = (votes(), TIMEOUT + 2 * self.consensus().commit_delay());
         // The leader may be about to give it a vote, or may have done so without its knowing.

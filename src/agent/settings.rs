@@ -23,13 +23,10 @@ pub(crate) struct AgentSettings {
     pub(super) name: OwnName,
     pub(super) cluster_name: Option<ClusterName>,
     pub(super) listen: String,
-    pub(super) start_mode: StartMode,
-    /// The founders that the cluster may be formed without.
-    pub(super) missing_founders: Vec<String>,
+    pub(super) discovery: Arc<Discovery>,
     pub(super) learner_only: bool,
     pub(super) zone: Option<String>,
     pub(super) membership_policy: MembershipPolicy,
-    pub(super) fixed_membership: bool,
     pub(super) leaves_on_stop: bool,
     pub(super) timing: Timing,
     /// The longest ttl that this agent allows in its cluster, and waits for in a new one.
@@ -62,7 +59,7 @@ impl AgentSettings {
     }
 
     pub(super) fn is_formed_by_command(&self) -> bool {
-        self.discovery().is_some_and(|discovery| discovery.expect.is_none() && discovery.founders.is_empty())
+        self.discovery.expect.is_none()
     }
 
     /// Whether this address stands for all interfaces of a machine, so that others can't call it.
@@ -70,47 +67,18 @@ impl AgentSettings {
         self.backends.address_kind() == AddressKind::HostAndPort && config::is_unspecified(address)
     }
 
-    pub(super) fn discovery(&self) -> Option<&Discovery> {
-        match &self.start_mode {
-            StartMode::Discover(discovery) => Some(discovery),
-            _ => None,
-        }
-    }
-
     /// A voter gives up its vote for a stop with a data directory, or for an odd number of voters, only if this many remain.
     pub(super) fn voters_min(&self) -> usize {
-        let expect = self.discovery().and_then(|discovery| discovery.expect);
-        self.membership_policy.voters_min.or(expect).unwrap_or(VOTERS_MIN)
+        self.membership_policy.voters_min.or(self.discovery.expect).unwrap_or(VOTERS_MIN)
     }
 
     /// See [`ClusterHealth::expected_voters`](crate::rpc::ClusterHealth::expected_voters).
     pub(super) fn expected_voters(&self) -> Option<usize> {
-        let expect = self.discovery().and_then(|discovery| discovery.expect);
-        let voters = expect.max(self.membership_policy.voters_min)?.min(self.membership_policy.voters_max);
+        let voters = self
+            .discovery
+            .expect
+            .max(self.membership_policy.voters_min)?
+            .min(self.membership_policy.voters_max);
         Some(voters - usize::from(voters.is_multiple_of(2)))
-    }
-}
-
-/// How an agent finds its cluster at the first start. Contains addresses.
-pub(crate) enum StartMode {
-    /// Forms a new cluster with these founders. The agent is one of them.
-    Bootstrap(Vec<String>),
-    /// Joins the cluster of these members.
-    Join(Vec<String>),
-    /// Joins the cluster of these founders. The agent is not one of them.
-    JoinFounders(Vec<String>),
-    /// Joins or forms a cluster with the agents that it discovers.
-    Discover(Arc<Discovery>),
-}
-
-impl StartMode {
-    /// The founders or the members to join, without discovery. This agent may be one of them.
-    pub(super) fn addresses(&self) -> Vec<String> {
-        match self {
-            Self::Bootstrap(addresses) | Self::Join(addresses) | Self::JoinFounders(addresses) => {
-                addresses.clone()
-            }
-            Self::Discover(_) => Vec::new(),
-        }
     }
 }

@@ -23,7 +23,6 @@ const FAULT_TIME: Duration = Duration::from_secs(60);
 /// | [`agents`](Self::agents) | 3 | the number of founders |
 /// | [`spares`](Self::spares) | 0, in a swarm 2 | the number of agents that can join later |
 /// | [`voters_max`](Self::voters_max) | 5 | the maximum number of voters |
-/// | [`fixed_membership`](Self::fixed_membership) | no | whether the membership never changes |
 /// | [`in_memory`](Self::in_memory) | no | whether the agents have no data directories |
 /// | [`discover`](Self::discover) | no | whether the agents find each other by a DNS name |
 /// | [`hints`](Self::hints) | no | whether the agents find each other by gossip |
@@ -61,7 +60,6 @@ impl SimBuilder {
             cluster: ClusterConfig {
                 agents: 3,
                 spares: 0,
-                fixed_membership: false,
                 in_memory: false,
                 expect: None,
                 has_hints: false,
@@ -99,6 +97,7 @@ impl SimBuilder {
     }
 
     /// Sets the number of agents that can join later ([`NemesisOp::Join`]). Their numbers follow those of the founders.
+    /// Every list then has a name for the agents that run.
     /// A [swarm](FaultPlan::swarm) that changes the membership has [`SPARE_AGENTS`](super::SPARE_AGENTS) by default.
     pub fn spares(mut self, spares: usize) -> Self {
         self.cluster.spares = spares;
@@ -109,12 +108,6 @@ impl SimBuilder {
     /// Sets the maximum number of voters.
     pub fn voters_max(mut self, voters: usize) -> Self {
         self.cluster.voters_max = voters;
-        self
-    }
-
-    /// Keeps the membership as it was founded: no agent joins or leaves, and no disk is lost.
-    pub fn fixed_membership(mut self) -> Self {
-        self.cluster.fixed_membership = true;
         self
     }
 
@@ -257,12 +250,6 @@ impl SimBuilder {
     {
         self.faults.get_or_insert_with(FaultPlan::none);
         CheckedRun::new(self, script)
-    }
-
-    /// The plan of the nemesis, without changes of the membership if it is fixed.
-    pub(super) fn fault_plan(&self) -> Option<FaultPlan> {
-        let plan = self.faults.clone()?;
-        Some(if self.cluster.fixed_membership { plan.with_fixed_membership() } else { plan })
     }
 
     /// Starts no agents before the script. The script uses [`NemesisOp::Restart`] to start them.

@@ -83,7 +83,7 @@ where
         let calm_time = builder.calm_time;
         let has_chosen_faults = faults.is_some();
         let (seed, founders, fault_time) = (builder.seed, builder.cluster.agents, builder.fault_time);
-        let mut schedule = builder.fault_plan().unwrap_or_default().schedule(seed, founders, fault_time);
+        let mut schedule = builder.faults.clone().unwrap_or_default().schedule(seed, founders, fault_time);
         if let Some(faults) = faults {
             replay::choose(&mut schedule, &faults).map_err(|text| Failure::without_run(seed, text))?;
             builder.faults = builder.faults.map(|plan| plan.only(schedule.iter().map(|(number, _)| *number)));

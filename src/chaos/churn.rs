@@ -15,7 +15,7 @@
 //!   for a second after its disk was wiped. If another one left at that moment, the wiped one could become one of two
 //!   voters.
 //! - If a founder loses its disk, two other founders must have data. Founders that have *all* lost their data found a
-//!   new cluster, as [`AgentBuilder::founders`](crate::AgentBuilder::founders) says.
+//!   new cluster, as soon as no other listed agent knows the old one.
 //!
 //! The same rule applies to agents that leave, because they reduce the number of voters.
 

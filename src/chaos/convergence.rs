@@ -33,13 +33,9 @@ pub(super) async fn converge(
 ) {
     let within = ELECTION_TIME + EXPIRIES_MAX * (ttl_max + ttl_max / 50) + 2 * lock_delay_max;
     let mut alive: Vec<usize> = (0..sim.agents()).filter(|agent| sim.starts(*agent) > 0).collect();
-    let (voters, count) = match sim.cluster().voters_max() {
-        None => (alive.clone(), alive.len()),
-        Some(voters_max) => {
-            let probes = acquire_all(sim, &requests, &alive, within);
-            futures_util::join!(probes, recover_membership(sim, &alive, voters_max)).1
-        }
-    };
+    let probes = acquire_all(sim, &requests, &alive, within);
+    let (_, (voters, count)) =
+        futures_util::join!(probes, recover_membership(sim, &alive, sim.cluster().voters_max()));
     let tolerated = voters.len().saturating_sub(count / 2 + 1);
     let mut dead_voters = 0;
     for _ in 0..sim.random_below(tolerated as u64 + 1) {

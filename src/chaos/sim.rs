@@ -312,16 +312,10 @@ impl Sim {
         self.cluster().start_error(agent)
     }
 
-    /// Changes the list of founders that the agent gets, from its next start on. The list must contain the agent
-    /// itself.
+    /// Changes the list of founders that the agent gets, from its next start on. The agent fails to start if it
+    /// may vote, and the list lacks it.
     pub fn set_founders(&self, agent: usize, founders: impl IntoIterator<Item = usize>) {
         self.cluster().set_founders(agent, founders.into_iter().collect());
-    }
-
-    /// Changes the founders that the agent gets as [missing](crate::AgentBuilder::missing_founders), from its next start
-    /// on.
-    pub fn set_missing_founders(&self, agent: usize, missing: impl IntoIterator<Item = usize>) {
-        self.cluster().set_missing_founders(agent, missing.into_iter().collect());
     }
 
     /// Lets the agent [discover](SimBuilder::discover) the others, from its next start on. Without `expect`, a new cluster

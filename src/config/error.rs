@@ -76,8 +76,6 @@ pub enum ConfigFault {
         /// The expected number.
         expect: usize,
     },
-    /// The membership is fixed, and a setting needs it to change.
-    FixedMembership,
     /// The default ttl is longer than the longest.
     TtlMax {
         /// The default ttl.
@@ -85,10 +83,6 @@ pub enum ConfigFault {
         /// The longest ttl.
         max: Duration,
     },
-    /// A learner is among the founders.
-    LearnerAmongFounders,
-    /// A founder would leave the cluster at its stop.
-    FounderLeaves,
     /// An agent in memory would skip the bootstrap wait after each restart.
     HoldersGoneInMemory,
     /// The number of voters is out of range.
@@ -115,24 +109,15 @@ pub enum ConfigFault {
         /// The address.
         address: String,
     },
-    /// Two clusters could form, because too many founders are listed as missing; or a missing one is no founder.
-    MissingFounders {
-        /// The founders that are listed as missing.
-        missing: Vec<String>,
-        /// All founders.
-        founders: Vec<String>,
-    },
-    /// The agent itself is missing among the founders.
-    NotAFounder {
-        /// The address at which others reach this agent.
-        advertise: String,
-        /// The founders.
-        founders: Vec<String>,
-    },
-    /// The agent listens on all addresses of its machine, and others don't know at which one to reach it.
-    NoAdvertisedAddress {
-        /// The address that it listens on.
-        listen: String,
+    /// The agent may vote, and its list of addresses lacks it.
+    #[non_exhaustive]
+    NotInList {
+        /// The address of this agent.
+        address: String,
+        /// The listed addresses.
+        list: Vec<String>,
+        /// Whether its data directory has a vote.
+        has_vote: bool,
     },
     /// A time is not in whole milliseconds, or is too long.
     Duration {
@@ -261,7 +246,7 @@ impl Diagnose for ConfigFault {
                     set_by("AgentBuilder::founders")
                 ]),
             Self::FoundersAndJoin => text!["both founders and members to join"]
-                .detail("an agent either creates a cluster or joins one")
+                .detail("each of them is the list of all agents")
                 .help(text![
                     "give one of the two: ",
                     setting("AgentBuilder::founders"),
@@ -286,27 +271,12 @@ impl Diagnose for ConfigFault {
                 setting("AgentBuilder::expect"),
                 " must be from 1 to {MEMBERS_MAX}, and should be 3 or 5"
             ]),
-            Self::FixedMembership => {
-                text!["a fixed membership allows neither discovery nor leaving at a stop"].help(text![
-                    "remove ",
-                    setting("AgentBuilder::danger_fixed_membership"),
-                    ", or the other setting"
-                ])
-            }
             Self::TtlMax { ttl, max } => text!["the default ttl is {ttl:?}, and the longest is {max:?}"]
                 .help(text![
                     "set a shorter ttl",
                     set_by("AgentBuilder::ttl"),
                     ", or allow a longer one",
                     set_by("AgentBuilder::ttl_max")
-                ]),
-            Self::FounderLeaves => text!["a founder can't leave the cluster when it stops"]
-                .because("founders that have left would form a second cluster at their next start")
-                .help(text![
-                    "remove ",
-                    setting("AgentBuilder::leave_on_stop"),
-                    "; for a cluster that shrinks with its agents, use ",
-                    setting("AgentBuilder::discover")
                 ]),
             Self::HoldersGoneInMemory => text!["an agent in memory can't skip the bootstrap wait"]
                 .because("each restart may form a new cluster while leases of the last one are held")
@@ -316,8 +286,6 @@ impl Diagnose for ConfigFault {
                     "; for a shorter wait, lower ",
                     setting("AgentBuilder::ttl_max")
                 ]),
-            Self::LearnerAmongFounders => text!["a learner can't be a founder, because founders vote"]
-                .help(text!["let it join the founders instead", set_by("AgentBuilder::join")]),
             Self::VotersMax { voters_max } => {
                 text!["the largest number of voters is {voters_max}"].help(text![
                     setting("AgentBuilder::voters_max"),
@@ -336,36 +304,13 @@ impl Diagnose for ConfigFault {
                 text!["there are {count} founders, and the limit is {FOUNDERS_MAX}"].help(text![
                     "list 3 or 5",
                     set_by("AgentBuilder::founders"),
-                    ", because others can join later"
+                    ", or any number in ",
+                    setting("AgentBuilder::discover")
                 ])
             }
             Self::DuplicateFounder { address } => text!["the founder ", user(address), " is listed twice"]
                 .help(text!["list each agent once", set_by("AgentBuilder::founders")]),
-            Self::MissingFounders { missing, founders } => {
-                text!["the missing founders must be among the founders, and fewer than half of them"]
-                    .detail(text!["missing: {missing:?}"])
-                    .detail(text!["founders: {founders:?}"])
-                    .help(text![
-                        "correct ",
-                        setting("AgentBuilder::missing_founders"),
-                        ", so that there can't be two clusters"
-                    ])
-            }
-            Self::NotAFounder { advertise, founders } => {
-                text!["this agent has the address ", user(advertise), ", which is not among the founders"]
-                    .detail(text!["founders: {founders:?}"])
-                    .help(text![
-                        "add it",
-                        set_by("AgentBuilder::founders"),
-                        ", or advertise the address that the founders list for this agent",
-                        set_by("AgentBuilder::advertise")
-                    ])
-            }
-            Self::NoAdvertisedAddress { listen } => {
-                text!["this agent listens on ", user(listen), ", which other agents can't connect to"].help(
-                    text!["advertise an address that they can reach", set_by("AgentBuilder::advertise")],
-                )
-            }
+            Self::NotInList { address, list, has_vote } => describe_unlisted(address, list, *has_vote),
             Self::Duration { setting: name, value } => text!["{name} is {value:?}"]
                 .help(text![duration_setting(name), " must be in whole milliseconds, and at most 24 h"]),
             Self::Heartbeat { heartbeat } => {
@@ -483,6 +428,26 @@ impl From<TtlError> for ConfigFault {
     }
 }
 
+fn describe_unlisted(address: &str, list: &[String], has_vote: bool) -> Diagnostic {
+    let mut remedy = text![
+        "list all agents that may vote on every agent",
+        set_by("AgentBuilder::discover"),
+        ", or advertise the address that the list has for this one",
+        set_by("AgentBuilder::advertise")
+    ];
+    // A voter would keep its vote.
+    if !has_vote {
+        remedy =
+            text![remedy, "; an agent that is never listed needs ", setting("AgentBuilder::learner_only")];
+    }
+
+    let role = if has_vote { "has a vote" } else { "may vote" };
+    text!["this agent {role}, and its list lacks its address ", user(address)]
+        .because("the listed agents could form a second cluster without asking it")
+        .detail(text!["the list has ", user(list.join(", "))])
+        .help(remedy)
+}
+
 /// Without a setting of its own, the default ttl is at most the longest one.
 fn describe_default_ttl(error: &TtlError) -> Diagnostic {
     error.diagnostic().help(match error {
@@ -507,7 +472,6 @@ fn address_setting(what: &str) -> Diagnostic {
         "the listening address" => "AgentBuilder::listen",
         "the advertised address" => "AgentBuilder::advertise",
         "the founder" => "AgentBuilder::founders",
-        "the missing founder" => "AgentBuilder::missing_founders",
         "the member to join" => "AgentBuilder::join",
         "the name to discover" => "AgentBuilder::discover",
         "the agent's address" => "ClientBuilder::agents",

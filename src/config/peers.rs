@@ -74,7 +74,7 @@ impl Peers {
     /// A late hint may lead to an existing cluster. So agents wait until the hints have *settled*: until they have had no new address
     /// for 3 s, or for 7 s on a [`StreamNetwork`](crate::peers::StreamNetwork) while a hint is silent.
     ///
-    /// - [`Agent::init`](crate::Agent::init) and founders bootstrap only with settled hints, and only if no peer that answers knows a
+    /// - [`Agent::init`](crate::Agent::init) bootstraps only with settled hints, and only if no peer that answers knows a
     ///   cluster. Of several calls of `init` at once, one call forms the cluster.
     /// - An agent with a data directory waits for settled hints before it votes, because its cluster may have been replaced. This wait
     ///   ends after 30 s, or as soon as a member of its cluster has a leader.

@@ -49,7 +49,6 @@ impl AgentBuilder {
         let mut builder = Self::default()
             .discover(variables.text("DISCOVER"))
             .founders(variables.text("FOUNDER"))
-            .missing_founders(variables.text("MISSING_FOUNDER"))
             .join(variables.text("JOIN"))
             .learner_only(variables.is_on("LEARNER_ONLY"))
             .leave_on_stop(variables.is_on("LEAVE_ON_STOP"));
@@ -111,9 +110,6 @@ impl AgentBuilder {
         }
         if variables.is_on("DANGER_HOLDERS_GONE") {
             builder = builder.danger_holders_gone();
-        }
-        if variables.is_on("DANGER_FIXED_MEMBERSHIP") {
-            builder = builder.danger_fixed_membership();
         }
         if variables.is_on("DANGER_PLAINTEXT") {
             builder = builder.danger_plaintext();

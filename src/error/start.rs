@@ -7,7 +7,7 @@ use crate::{
     rpc::{Cause, Detail},
     storage::StorageError,
     transport::BindError,
-    types::{ClusterId, Diagnose, Diagnostic, NodeId, set_by, text, user},
+    types::{ClusterId, Diagnose, Diagnostic, set_by, text, user},
 };
 
 /// Stands for the addresses of agents that mDNS hasn't found.
@@ -55,29 +55,6 @@ pub enum StartError {
         /// The state that it has forgotten.
         detail: String,
     },
-    /// Two founders have different lists of founders.
-    FoundersDisagree {
-        /// The founder with the other list.
-        from: String,
-        /// The list of this agent.
-        ours: Vec<String>,
-        /// The other list.
-        theirs: Vec<String>,
-    },
-    /// Two addresses in the list of founders belong to the same agent.
-    SameNode {
-        /// The node that answers at both addresses.
-        node: NodeId,
-        /// One of the addresses.
-        address: String,
-    },
-    /// Another founder is a member of a cluster, and this agent is not.
-    AlreadyBootstrapped {
-        /// The other founder.
-        by: String,
-        /// Its cluster.
-        cluster: ClusterId,
-    },
     /// The cluster has different timing settings.
     TimingDiffers {
         /// The address of the member.
@@ -86,22 +63,13 @@ pub enum StartError {
         detail: String,
     },
     /// The leader of the cluster refuses this agent as a member. Or the data directory is a disaster recovery that has never led,
-    /// and the cluster from before the recovery still has a leader. Or the agent is the only member of the cluster in its data
-    /// directory, and its founders or members to join have another working cluster.
+    /// and the cluster from before the recovery still has a leader. Or the agent has a cluster from a trial, and meets a
+    /// working one.
     MembershipRefused {
         /// The cluster.
         cluster: ClusterId,
         /// The leader's reason, and what to do.
         detail: String,
-    },
-    /// A founder has lost its node id since the founders agreed on the cluster.
-    FounderChanged {
-        /// The address of the founder.
-        address: String,
-        /// The node that answers there now.
-        node: NodeId,
-        /// The planned cluster.
-        cluster: ClusterId,
     },
     /// Other agents did not answer in time.
     NotReady {
@@ -162,31 +130,6 @@ impl Diagnose for StartError {
                          disaster-recovery --help`",
                     )
             }
-            Self::FoundersDisagree { from, ours, theirs } => text!["the founders have different lists"]
-                .detail(text![user(from), " has ", user(theirs.join(", "))])
-                .detail(text!["this agent has ", user(ours.join(", "))])
-                .help(text![
-                    "give all founders the same list",
-                    set_by("AgentBuilder::founders"),
-                    "; an agent that is new to a running cluster must join it instead",
-                    set_by("AgentBuilder::join")
-                ]),
-            Self::SameNode { node, address } => text![
-                "the founder ",
-                user(address),
-                " is node {node}, which also answers at the address of another founder"
-            ]
-            .help("each address must belong to a different agent"),
-            Self::AlreadyBootstrapped { by, cluster } => text![
-                "the founder ",
-                user(by),
-                " already belongs to cluster {cluster}, and this agent doesn't"
-            ]
-            .detail("it started with an empty data directory or without one")
-            .help(
-                "start it with its old directory; only if that cluster was never formed, delete the data \
-                 directories of all founders and start them again",
-            ),
             Self::TimingDiffers { at, detail } => {
                 text!["the member at ", user(at), " has different timing settings"].because(detail).help(
                     text!["give all agents of a cluster the same timing", set_by("AgentBuilder::timing")],
@@ -195,16 +138,6 @@ impl Diagnose for StartError {
             Self::MembershipRefused { cluster, detail } => {
                 text!["cluster {cluster} refuses this agent"].because(Diagnostic::new(detail))
             }
-            Self::FounderChanged { address, node, cluster } => text![
-                "the founder ",
-                user(address),
-                " is now node {node}, which was not part of the plan for cluster {cluster}"
-            ]
-            .because(
-                "it was started with an empty data directory or without one before the cluster was formed",
-            )
-            .detail("that cluster can't be formed any more")
-            .help("stop all founders, delete their data directories and start them again"),
             Self::NotReady { within, waiting_for } => text!["not ready within {within:?}"]
                 .because(Diagnostic::new(waiting_for))
                 .or_help("start the other agents, or allow more time"),

@@ -4,14 +4,14 @@
 //! response belongs to which request. So a caller gets the value that it has asked for, or a [`RequestError`].
 
 use super::{
-    BatchedRequest, Cause, Changes, Filter, InitReply, Introduction, MemberReport, OlderLeases, PastEvent,
-    QueueStatus, RenewResult, Request, RequestError, Response, StatusReport,
+    BatchedRequest, Cause, Changes, Filter, InitReply, MemberReport, OlderLeases, PastEvent, QueueStatus,
+    RenewResult, Request, RequestError, Response, StatusReport,
 };
 use crate::{
     config::Timing,
     raft::Member,
     state_machine::{HolderInfo, NameReport, Outcome, Revocation, TransferTo, WaiterInfo},
-    types::{AgentName, ClusterId, LeaseId, Name, NodeId, Token},
+    types::{AgentName, LeaseId, Name, NodeId, Token},
 };
 
 /// A request whose reply has the type `R`. [`Request`] describes each of them.
@@ -199,14 +199,6 @@ impl Call<()> {
 
     pub(crate) fn step_down(node: NodeId, departure: u64, start_number: u64) -> Self {
         Self::without_reply(Request::StepDown { node, departure, start_number })
-    }
-
-    pub(crate) fn meet(
-        address: String,
-        cluster: Option<ClusterId>,
-        discover: Vec<String>,
-    ) -> Call<Introduction> {
-        call!(Request::Meet { address, cluster, discover }, Response::Met(introduction) => *introduction)
     }
 
     pub(crate) fn init(holders_gone: bool) -> Call<InitReply> {

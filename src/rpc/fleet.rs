@@ -26,7 +26,7 @@ pub(crate) struct Introduction {
     /// Its entry in a membership.
     pub(crate) member: Member,
     pub(crate) timing: Timing,
-    /// The addresses that it discovers agents with, and an entry for its cluster name if it has one. Empty if it has founders, or members to join.
+    /// The addresses that it discovers agents with, and an entry for its cluster name if it has one. Empty from a founder of release 0.2.0.
     pub(crate) discover: Vec<String>,
     /// The number of agents with which it forms a cluster by itself.
     pub(crate) expect: Option<u64>,
@@ -38,9 +38,12 @@ pub(crate) struct Introduction {
     /// The IPv6 addresses in its list that belong to its own machine, beside IPv4 addresses (`transport/dual_stack.rs`).
     #[serde(with = "Since::<6>")]
     pub(crate) secondary_hosts: Vec<String>,
-    /// Whether it knows that its cluster has not stood still unnoticed (`agent/fleet/reopening.rs`).
+    /// Only release 0.2.0 sets and reads this.
     #[serde(with = "Since::<6>")]
     pub(crate) is_continuous: bool,
+    /// Whether it has a data directory, and its cluster has no other member (`agent/forming/belonging/succession.rs`).
+    #[serde(with = "Since::<7>")]
+    pub(crate) is_only_member: bool,
     /// The answer to [`MEET`] has it beside the introduction. `None` in the answer to `Request::Meet`.
     #[serde(skip)]
     pub(crate) standing: Option<Standing>,
@@ -58,7 +61,7 @@ pub(crate) struct Standing {
     pub(crate) is_running: bool,
     /// Whether it has no cluster, and may be about to create the plan for one.
     pub(crate) is_forming: bool,
-    /// Whether its cluster has a leader, but would still give way to an older one. Then [`KnownCluster::has_leader`] is false.
+    /// Only release 0.2.0 sets and reads this.
     pub(crate) is_provisional: bool,
 }
 

@@ -23,7 +23,7 @@ pub struct ClusterHealth {
     /// How many of those have caught up with the leader's log.
     pub caught_up_voters: usize,
     /// The number of voters that the settings imply: the larger of `expect` and `voters_min`, at most `voters_max`, and rounded down to
-    /// an odd number. In a mixed fleet, the majority of the data directories can lower it. `None` if neither is set.
+    /// an odd number. `None` if neither is set.
     pub expected_voters: Option<usize>,
     /// Whether a change of the voters is under way or may be due: also while the leader is new, a member stops, or the asked agent starts.
     pub is_changing: bool,
@@ -32,8 +32,7 @@ pub struct ClusterHealth {
     /// Another generation of this cluster that has a quorum too, after a disaster recovery. A name can have a holder in each, until an
     /// operator stops one of them.
     pub rival_generation: Option<ClusterId>,
-    /// With founders, or members to join: a working cluster that shares an address with this one. The founders may have formed it after a
-    /// loss of their data, or it may be that of another deployment.
+    /// Another working cluster of this fleet. The lists of the two lack each other, so neither replaces the other.
     pub second_cluster: Option<ClusterId>,
     /// Whether the reachable voters keep a quorum without any one [zone](crate::AgentBuilder::zone). It is true only if they all have
     /// labels. `None` if that is unknown, as during a change, and if the members are in one zone. Not serialized.
@@ -45,7 +44,7 @@ pub struct ClusterHealth {
     /// The zones with reachable voters, and their votes. Empty if the zones are unknown, and during a change. Not serialized.
     #[serde(skip)]
     pub zone_votes: BTreeMap<String, usize>,
-    /// The leader's warnings about zones and mixed storage, with their remedies.
+    /// The warnings about zones and the name service, with their remedies.
     #[serde(skip)]
     pub(crate) warnings: Vec<String>,
 }
@@ -57,15 +56,14 @@ impl ClusterHealth {
         self.expected_voters.unwrap_or(self.voters).saturating_sub(1) / 2
     }
 
-    /// The warnings about zones, mixed storage and other clusters, with their remedies. They are for people, and may change.
+    /// The warnings about zones, the name service and other clusters, with their remedies. They are for people, and may change.
     #[must_use]
     pub fn all_warnings(&self) -> Vec<String> {
         let mut warnings = self.warnings.clone();
         if let Some(cluster) = self.second_cluster {
             warnings.push(format!(
-                "a second cluster ({cluster}) shares an address with this one; if the founders have formed it after a loss of their \
-                 data, stop the agents of the older cluster; if an agent has run alone and is meant to join, start it with an empty \
-                 data directory"
+                "a second cluster ({cluster}) shares an address with this one; stop the agents of one of the two, and start them \
+                 without their data, and with the list of the other"
             ));
         }
         if let Some(cluster) = self.rival_generation {

@@ -127,8 +127,6 @@ mod switch {
         NewAddressIgnored,
         /// A new member may have the name of a running member.
         DuplicateNameAccepted,
-        /// Founders wait for a founder that an operator has declared missing.
-        MissingFounderAwaited,
         /// Leases are granted beyond the memory budget.
         MemoryBudgetIgnored,
         /// The period of a job begins with its run, however late that is.
@@ -181,10 +179,6 @@ mod switch {
         CommandAppliedTwice,
         /// The commands in a log entry get each other's outcomes.
         AnswersSwapped,
-        /// A founder that is away for some seconds loses its vote to a learner in memory.
-        FounderLosesVote,
-        /// Data directories that stop in order hand their majority to agents in memory.
-        StopsMoveMajorityToMemory,
         /// A revocation or a stop releases a lease whose watchdog is armed.
         ReleasedUnderWatchdog,
         /// A watchdog kills after the whole ttl, by a timer that NTP can slow down.
@@ -195,14 +189,16 @@ mod switch {
         GrantShortensDeadline,
         /// A revocation or a stop releases a lease that the program still has.
         ReleasedUnderWork,
-        /// Agents that have joined founders in memory get most of the votes.
-        JoinersOutvoteFounders,
+        /// Agents get votes although a list with `expect` lacks them.
+        UnlistedAgentsVote,
         /// `init` forms a cluster although listed agents are silent.
         InitIgnoresSilence,
-        /// Founders without data keep their new cluster when the working one calls.
-        NewClusterNeverGivesWay,
-        /// A cluster that has had members in memory reopens at once, with its old tokens.
-        ReopensWithOldTokens,
+        /// The larger tokens win, also those of a trial.
+        TrialReplacesCluster,
+        /// The only member of a cluster reopens although listed agents are silent.
+        OnlyMemberIgnoresSilence,
+        /// Agents in memory get votes beside agents with data directories.
+        StorageMixes,
         /// An executor takes a will for ended although its process lives.
         LivingWillExecuted,
         /// An executor ends the leases of the node that has written a will, instead of the lease ids in it.

@@ -154,7 +154,7 @@ impl TestCluster {
         let addresses = self.resources.addresses();
         let process = Process::new(self.faults.clone(), index);
         let (with_network, with_disk) = (process.clone(), process.clone());
-        let builder = Agent::builder(agent_name(index))
+        let mut builder = Agent::builder(agent_name(index))
             .listen(&addresses[index])
             .founders(addresses)
             .voters_max(addresses.len())
@@ -163,6 +163,7 @@ impl TestCluster {
             .share_runtime(self.shares_runtime)
             .wrap_transport(Arc::new(move |transport| with_network.wrap(transport)))
             .wrap_journal(Arc::new(move |journal| FaultyJournal::wrap(with_disk.clone(), journal)));
+        builder.allows_even_voters = true;
         let agent = builder.start_in_background().await.map_err(explain)?;
         agent.list_watchdogs_in(&self.watchdogs);
         Ok(Started { agent, process })

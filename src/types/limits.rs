@@ -55,7 +55,7 @@ pub(crate) const ZONE_BYTES_MAX: usize = 255;
 pub const VOTERS_MAX: usize = 9;
 /// The maximum number of log entries that a member may lack and still counts as caught up. An entry with many commands counts as several.
 pub const CAUGHT_UP_LAG_MAX: u64 = 1_000;
-/// The maximum number of founders.
+/// The maximum number of addresses in `AgentBuilder::founders`, and of agents in a test cluster.
 pub const FOUNDERS_MAX: usize = 9;
 
 /// Disaster recovery skips this number of log indexes after the last one of the surviving copy. The lost

@@ -16,13 +16,12 @@ const SPARE: usize = FOUNDERS;
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The bugs that have a script here.
-pub(crate) const BUGS: [InjectedBug; 7] = [
+pub(crate) const BUGS: [InjectedBug; 6] = [
     InjectedBug::LostClusterNotNoticed,
     InjectedBug::ReadyWithoutVote,
     InjectedBug::LastStartNotExpired,
     InjectedBug::NewAddressIgnored,
     InjectedBug::DuplicateNameAccepted,
-    InjectedBug::MissingFounderAwaited,
     InjectedBug::MemoryBudgetIgnored,
 ];
 
@@ -37,9 +36,6 @@ pub(crate) fn run(seed: u64, bug: InjectedBug, is_injected: bool) -> Result<(), 
         InjectedBug::NewAddressIgnored => sim.run(|sim| in_time(sim, change_all_addresses)),
         InjectedBug::DuplicateNameAccepted => {
             sim.in_memory().run(|sim| in_time(sim, bring_back_a_replaced_machine))
-        }
-        InjectedBug::MissingFounderAwaited => {
-            sim.start_no_agents().run(|sim| in_time(sim, start_without_a_founder))
         }
         InjectedBug::MemoryBudgetIgnored => {
             sim.snapshot_after(20, 2).run(|sim| in_time(sim, fill_the_memory))
@@ -110,14 +106,6 @@ async fn bring_back_a_replaced_machine(sim: &Sim, [old, other, _]: [usize; FOUND
         sim.sleep(500 * MS).await;
         assert_eq!(members().await, before);
     }
-}
-
-async fn start_without_a_founder(sim: &Sim, [a, b, missing]: [usize; FOUNDERS]) {
-    for agent in [a, b] {
-        sim.set_missing_founders(agent, [missing]);
-        sim.nemesis(NemesisOp::Restart(agent));
-    }
-    let _ = sim.ready(a).await.acquire("orders.db").await.unwrap();
 }
 
 /// The budget also holds after changes of the leader, and in tables that were loaded from snapshots.

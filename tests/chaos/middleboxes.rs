@@ -157,22 +157,6 @@ fn client_reaches_each_member_through_a_load_balancer() {
 }
 
 #[test]
-fn agent_joins_through_a_load_balancer_that_first_chooses_useless_agents() {
-    run(1, async |sim| {
-        let lonely = (find_leader(&sim).await + 1) % 3;
-        cut_off(&sim, lonely);
-        sim.nemesis(NemesisOp::Balancer([vec![OUTSIDE, lonely, lonely], others(lonely)].concat()));
-        sim.configure(OUTSIDE, |builder| builder.join([Sim::BALANCER]));
-        sim.nemesis(NemesisOp::Join { agent: OUTSIDE, learner_only: true });
-        select(pin!(sim.ready(OUTSIDE)), pin!(sim.sleep(30 * S))).await;
-        let waits_for = sim.handle(OUTSIDE).and_then(|agent| agent.waiting_for());
-        let agent =
-            sim.agent(OUTSIDE).unwrap_or_else(|| panic!("{:?} {waits_for:?}", sim.start_error(OUTSIDE)));
-        agent.acquire("free").await.unwrap().release().await.unwrap();
-    });
-}
-
-#[test]
 fn agents_that_do_not_reach_their_own_addresses_form_a_cluster_and_restart() {
     let founders = || Sim::builder().agents(3).start_no_agents();
     for cluster in

@@ -162,7 +162,7 @@ async fn only_allowed_names_may_connect() {
     assert!(error.to_string().contains("not among the names that are allowed"), "{error}");
     let [listen] = <[String; 1]>::try_from(free_addresses(1)).unwrap();
     let tls = issuer.issue("member", "d");
-    let joining = Agent::builder("d").listen(&listen).join(cluster.addresses.clone()).tls(tls);
+    let joining = Agent::builder("d").listen(&listen).join(cluster.list_with(&listen)).tls(tls);
     let joined = joining
         .data_dir(issuer.dir.path().join("d"))
         .timing(cluster.timing)

@@ -159,18 +159,19 @@ def check_mixed_fleet(fleet: Fleet, old: Path, new: Path) -> None:
 
 
 def check_upgrade_with_mixed_storage(fleet: Fleet, old: Path, new: Path) -> None:
-    """Three agents with data directories and three in memory get zones in a rolling upgrade. The fleet is in memory."""
+    """Three agents with data directories and three in memory get zones. Those in memory go first, as learners."""
     durable = range(3)
 
     def spawn(index: int, program: Path) -> Process:
         storage = ["--data-dir", str(fleet.data_dir(index))] if index in durable else []
         zone = ["--zone", f"zone-{index % 3}"] if program == new else []
-        return fleet.spawn(index, program, ALL, "--dead-after", "6s", *storage, *zone)
+        role = ["--learner-only"] if program == new and index not in durable else []
+        return fleet.spawn(index, program, ALL, "--dead-after", "6s", *storage, *zone, *role)
 
     agents = [spawn(index, old) for index in range(6)]
     (cluster,) = {agent.ready()["cluster"] for agent in agents}
     holder = fleet.hold(old)
-    for index in (1, 3, 0, 4, 2, 5):
+    for index in (3, 4, 5, 1, 0, 2):
         fleet.agents[index].stop()
         assert spawn(index, new).ready()["cluster"] == cluster
         for program in (old, new):

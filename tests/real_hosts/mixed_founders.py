@@ -1,4 +1,4 @@
-"""The upgrade of founders in memory, and of the agents that have joined them."""
+"""The upgrade of founders, and of the agents that have joined them."""
 
 from pathlib import Path
 
@@ -7,13 +7,14 @@ from processes import PRINT_TOKEN, wait_for
 
 
 def check_upgrade_with_joiners(cluster: LoopbackCluster, founders: int, old: Path, new: Path) -> None:
-    """The joiners go first. The limit is not the default, so both releases must agree on it."""
+    """Each agent gets the full list, the founders last. Both releases must agree on a limit that is not the default."""
     listed = ",".join(cluster.addresses[:founders])
     everybody = range(len(cluster.addresses))
 
     def spawn(index: int, program: Path) -> None:
-        role = "--founder" if index < founders else "--join"
-        cluster.spawn_agent(index, role, listed, "--ttl", "4s", "--ttl-max", "4s", program=program)
+        old_list = ["--founder" if index < founders else "--join", listed]
+        flags = old_list if program == old else ["--founder", cluster.all_addresses]
+        cluster.spawn_agent(index, *flags, "--ttl", "4s", "--ttl-max", "4s", program=program)
 
     def voters() -> list[str]:
         return sorted(member["agent"] for member in cluster.query("members") if member["role"] != "learner")
@@ -28,6 +29,7 @@ def check_upgrade_with_joiners(cluster: LoopbackCluster, founders: int, old: Pat
     cluster.wait_for_agents()
     wait_for("all votes", lambda: voters() == cluster.names)
     tokens = [next_token()]
+    clusters = {status["cluster"] for status in cluster.statuses()}
 
     for index in reversed(everybody):
         cluster.agents[index].stop()
@@ -36,6 +38,7 @@ def check_upgrade_with_joiners(cluster: LoopbackCluster, founders: int, old: Pat
         tokens.append(next_token())
 
     assert tokens == sorted(set(tokens)), tokens
-    wait_for("the founders' majority", lambda: voters() == cluster.names[: 2 * founders - 1])
+    assert {status["cluster"] for status in cluster.statuses()} == clusters
+    wait_for("all votes", lambda: voters() == cluster.names)
     refused = cluster.run("run", "orders", "--ttl", "5s", "--", "true")
     assert "the longest in this cluster is 4s" in refused.stderr, refused

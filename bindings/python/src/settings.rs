@@ -190,7 +190,6 @@ pub(crate) struct AgentSettings {
     cluster_name: Option<String>,
     founders: Option<Vec<String>>,
     join: Option<Vec<String>>,
-    missing_founders: Option<Vec<String>>,
     advertise: Option<String>,
     data_dir: Option<PathBuf>,
     profile: Option<String>,
@@ -203,7 +202,6 @@ pub(crate) struct AgentSettings {
     voters_min: Option<usize>,
     dead_after: Option<f64>,
     forget_after: Option<f64>,
-    danger_fixed_membership: bool,
     danger_holders_gone: bool,
     start_within: Option<f64>,
     tls: Option<Certificates>,
@@ -235,7 +233,6 @@ impl AgentSettings {
             .with(self.cluster_name, AgentBuilder::cluster_name)
             .with(self.founders, AgentBuilder::founders)
             .with(self.join, AgentBuilder::join)
-            .with(self.missing_founders, AgentBuilder::missing_founders)
             .with(self.advertise, AgentBuilder::advertise)
             .with(self.data_dir, AgentBuilder::data_dir)
             .with(self.profile.as_deref().map(timing).transpose()?, AgentBuilder::timing)
@@ -249,7 +246,6 @@ impl AgentSettings {
             .with(self.voters_min, AgentBuilder::voters_min)
             .with(self.dead_after.map(duration).transpose()?, AgentBuilder::dead_after)
             .with(self.forget_after.map(duration).transpose()?, AgentBuilder::forget_after)
-            .with(self.danger_fixed_membership.then_some(()), |builder, ()| builder.danger_fixed_membership())
             .with(self.start_within.map(duration).transpose()?, AgentBuilder::start_within)
             .with(self.tls.map(Tls::from), AgentBuilder::tls)
             .with(self.secret.map(|secret| secret.read(py)).transpose()?, AgentBuilder::secret)

@@ -121,7 +121,7 @@ def test_agent_with_data_leaves_on_stop(tmp_path: Path) -> None:
     first, second = free_addresses(2)
     fast = {"danger_holders_gone": True}
     with Agent("a", listen=first, founders=first, data_dir=tmp_path / "a", **fast) as agent:
-        with Agent("b", listen=second, join=first, data_dir=tmp_path / "b", leave_on_stop=True, **fast):
+        with Agent("b", listen=second, join=first, data_dir=tmp_path / "b", leave_on_stop=True, learner_only=True):
             assert len(agent.members()) == 2
         assert [member.agent for member in agent.members()] == ["a"]
 
@@ -156,7 +156,7 @@ def test_settings_come_from_the_environment(
 def test_wrong_settings_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     (address,) = free_addresses(1)
     with pytest.raises(leasehold.Rejected, match="discover"):
-        Agent(listen=address, founders=address, expect=3)
+        Agent(listen=address, founders=address, discover=address)
     with pytest.raises(TypeError, match="expekt"):
         Agent.from_env(expekt=3)
     with pytest.raises(leasehold.Rejected):

@@ -11,13 +11,13 @@ use crate::{
             older_leases::OlderLeaseWait,
         },
         forming::{
-            belonging::{Belonging, Rules, contacts::Contacts, newcomer::Founding, round::ListKind},
+            belonging::{Belonging, Rules, contacts::Contacts},
             shared::SharedBelonging,
         },
         live_state::{LiveState, OwnAddress},
         membership::planner::MembershipPolicy,
         own_name::OwnName,
-        settings::{AgentSettings, StartMode},
+        settings::AgentSettings,
     },
     config::{self, AddressKind, ConfigError, ConfigFault, Peers, Timing},
     lease::Renewer,
@@ -34,24 +34,45 @@ const DEAD_AFTER_ELECTION_TIMEOUTS_MIN: u32 = 10;
 /// Without `dead_after`, a learner replaces a voter that is silent for this many of the longest election timeouts.
 const REPLACE_AFTER_ELECTION_TIMEOUTS: u32 = 6;
 
+/// The setting that has given the agent its list.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Spelling {
+    Discover,
+    Founders,
+    Join,
+}
+
 impl AgentBuilder {
     /// Splits the texts that have several addresses. Only the network knows whether a comma separates any.
     pub(super) fn split_lists(&mut self) {
         let kind = self.backends.address_kind();
-        for list in [&mut self.discover, &mut self.founders, &mut self.missing_founders, &mut self.join] {
+        for list in [&mut self.discover, &mut self.founders, &mut self.join] {
             kind.split_lists(list);
         }
         // An empty item of the others is a fault. If a variable is unset, a shorter list would hide agents.
-        self.missing_founders.retain(|address| !address.is_empty());
         self.join.retain(|address| !address.is_empty());
+    }
+
+    /// Translates `founders` and `join`, which are short spellings of a list. Nothing else reads them, except for their faults,
+    /// and for members to join beside hints.
+    pub(super) fn spell_out_list(&mut self) {
+        let is_ambiguous = self.has_complete_list() || !self.founders.is_empty() && !self.join.is_empty();
+        if is_ambiguous {
+            return;
+        }
+
+        if !self.founders.is_empty() {
+            self.spelling = Spelling::Founders;
+            self.expect.get_or_insert(self.founders.len());
+            self.discover = std::mem::take(&mut self.founders);
+        } else if !self.uses_lan && self.peers.is_empty() {
+            self.spelling = Spelling::Join;
+            self.discover = std::mem::take(&mut self.join);
+        }
     }
 
     fn has_complete_list(&self) -> bool {
         !self.discover.is_empty() || self.peers.iter().any(Peers::is_complete)
-    }
-
-    pub(super) fn has_discovery(&self) -> bool {
-        !self.discover.is_empty() || !self.peers.is_empty()
     }
 
     /// Checks all settings. The error also contains `tls_faults`.
@@ -70,29 +91,36 @@ impl AgentBuilder {
         self.normalize_addresses(&mut faults);
         let listen = self.listen.clone().unwrap_or_default();
         let address = self.advertise.clone().unwrap_or_else(|| listen.clone());
-        self.check_founder_lists(&mut faults);
-        let start_mode = self.start_mode(&listen, &address, &mut faults);
-        self.check_membership(&address, &mut faults);
+        self.check_sources(&mut faults);
+        self.check_membership(&mut faults);
         let (timing, ttl_max) = self.checked_timing(&mut faults);
         let Some(name) = name.filter(|_| faults.is_empty()) else { return Err(ConfigError { faults }) };
-        let belonging = SharedBelonging::new(self.belonging(&start_mode, &address, timing));
-        let has_fixed_list = !self.has_discovery();
+        let sources = Sources {
+            names: self.discover.clone(),
+            peers: self.peers.clone(),
+            join: self.join.clone(),
+            kind: self.backends.address_kind(),
+        };
+        let discovery = Arc::new(Discovery::new(sources, self.expect));
+        let belonging = SharedBelonging::new(self.belonging(&discovery, &address, timing));
         let lan = lan_hints.zip(self.cluster_name.as_deref());
         let lan = lan.map(|(hints, cluster_name)| Lan::open(&self.backends.security, cluster_name, hints));
         let lan = lan.transpose().map_err(|fault| ConfigError { faults: vec![fault] })?;
-        let address = OwnAddress::new(address, self.advertise.is_some() || self.backends.streams.is_some());
-        let resolver = match &start_mode {
-            StartMode::Discover(discovery) => Some(Resolver::new(discovery.clone(), self.clock.clone())),
-            _ => None,
-        };
+
+        // An agent with a short spelling keeps the address under which it is listed, also if that is a name.
+        let is_advertised = self.advertise.is_some()
+            || self.backends.streams.is_some()
+            || self.spelling != Spelling::Discover && self.discover.contains(&address);
+        let resolver =
+            Resolver::new(discovery.clone(), is_advertised.then(|| address.clone()), self.clock.clone());
+        let address = OwnAddress::new(address, is_advertised);
         let renewer = Renewer::new(self.clock.clone(), Host::current(self.host));
 
         let settings = AgentSettings {
             name: OwnName::new(name, self.spare_name),
             cluster_name,
             listen,
-            start_mode,
-            missing_founders: self.missing_founders,
+            discovery,
             learner_only: self.learner_only,
             zone: self.zone,
             membership_policy: MembershipPolicy {
@@ -103,11 +131,9 @@ impl AgentBuilder {
                 replace_after: self
                     .dead_after
                     .unwrap_or(timing.election_timeout_max * REPLACE_AFTER_ELECTION_TIMEOUTS),
-                has_fixed_list,
                 dead_after: self.dead_after.unwrap_or(DEFAULT_DEAD_AFTER),
                 forget_after: self.forget_after,
             },
-            fixed_membership: self.fixed_membership,
             leaves_on_stop: self.leaves_on_stop,
             timing,
             ttl_max,
@@ -130,30 +156,16 @@ impl AgentBuilder {
         })
     }
 
-    fn belonging(&self, start_mode: &StartMode, address: &String, timing: Timing) -> Belonging {
-        let discovery = if let StartMode::Discover(discovery) = start_mode { Some(discovery) } else { None };
-        let list = discovery.map_or(ListKind::Fixed, |discovery| discovery.list_kind());
-        let founding = match &self.founders[..] {
-            [] => Founding::WithoutFounders,
-            founders if founders.contains(address) => Founding::AsFounder,
-            _ => Founding::ByOthers,
-        };
+    fn belonging(&self, discovery: &Discovery, address: &String, timing: Timing) -> Belonging {
+        let list = discovery.list_kind();
         let rules = Rules {
             list,
-            fixed_addresses: self
-                .founders
-                .iter()
-                .chain(&self.join)
-                .filter(|other| *other != address)
-                .cloned()
-                .collect(),
-            founding,
+            members_to_join: self.join.iter().filter(|other| *other != address).cloned().collect(),
             is_durable: self.backends.is_durable(),
-            skips_bootstrap_wait: self.holders_gone || self.backends.is_in_process(),
-            fixed_membership: self.fixed_membership,
             voters_max: self.voters_max,
+            allows_even_voters: self.allows_even_voters,
             timing,
-            list_name: discovery.map(|discovery| discovery.describe()).unwrap_or_default(),
+            list_name: discovery.describe(),
             listen: self.listen.clone().unwrap_or_default(),
         };
         Belonging::new(rules, Contacts::new(list, self.backends.address_kind()))
@@ -208,16 +220,26 @@ impl AgentBuilder {
             self.listen.iter_mut().for_each(|address| normalize("the listening address", address, true));
         }
         self.advertise.iter_mut().for_each(|address| normalize("the advertised address", address, false));
+        let entry = match self.spelling {
+            Spelling::Discover => "the name to discover",
+            Spelling::Founders => "the founder",
+            Spelling::Join => "the member to join",
+        };
         for (what, addresses) in [
             ("the founder", &mut self.founders),
-            ("the missing founder", &mut self.missing_founders),
             ("the member to join", &mut self.join),
-            ("the name to discover", &mut self.discover),
+            (entry, &mut self.discover),
         ] {
             addresses.iter_mut().for_each(|address| normalize(what, address, false));
             addresses.sort();
         }
-        self.missing_founders.dedup();
+
+        // Each founder counts towards the expected number.
+        if self.spelling == Spelling::Founders {
+            for [address, _] in self.discover.array_windows().filter(|[one, other]| one == other) {
+                faults.push(ConfigFault::DuplicateFounder { address: address.clone() });
+            }
+        }
         self.join.dedup();
         self.discover.dedup();
         if kind == AddressKind::Text {
@@ -230,76 +252,23 @@ impl AgentBuilder {
         }
     }
 
-    fn check_founder_lists(&self, faults: &mut Vec<ConfigFault>) {
-        let Self { founders, missing_founders: missing, .. } = self;
-        for pair in founders.windows(2).filter(|pair| pair[0] == pair[1]) {
-            faults.push(ConfigFault::DuplicateFounder { address: pair[0].clone() });
-        }
-        // Then any two groups of founders that could form a cluster have a founder in common.
-        if missing.iter().any(|missing| !founders.contains(missing))
-            || !missing.is_empty() && missing.len() * 2 >= founders.len()
-        {
-            faults
-                .push(ConfigFault::MissingFounders { missing: missing.clone(), founders: founders.clone() });
-        }
-    }
-
-    /// How the agent finds its cluster. `address` is that at which others reach it.
-    fn start_mode(&self, listen: &str, address: &str, faults: &mut Vec<ConfigFault>) -> StartMode {
-        let Self { founders, join, .. } = self;
-        if !self.has_discovery() {
-            return self.start_mode_of_lists(listen, address, faults);
-        }
-        if !self.has_complete_list() && !founders.is_empty() {
-            self.start_mode_of_lists(listen, address, faults);
-        } else if self.has_complete_list() && !(founders.is_empty() && join.is_empty()) {
+    /// Checks how the agent finds the others, after [`spell_out_list`](Self::spell_out_list).
+    fn check_sources(&self, faults: &mut Vec<ConfigFault>) {
+        let has_short_spelling = !self.founders.is_empty() || !self.join.is_empty();
+        if self.has_complete_list() && has_short_spelling {
             faults.push(ConfigFault::DiscoverAndList);
+        } else if !self.founders.is_empty() {
+            faults.push(ConfigFault::FoundersAndJoin);
+        } else if self.discover.is_empty() && self.peers.is_empty() {
+            faults.push(ConfigFault::NoFounders);
         }
-        let sources = Sources {
-            names: self.discover.clone(),
-            peers: self.peers.clone(),
-            founders: founders.clone(),
-            join: join.clone(),
-            kind: self.backends.address_kind(),
-        };
-        StartMode::Discover(Arc::new(Discovery::new(sources, self.expect)))
-    }
 
-    /// The same for founders, or members to join.
-    fn start_mode_of_lists(&self, listen: &str, address: &str, faults: &mut Vec<ConfigFault>) -> StartMode {
-        let Self { founders, join, .. } = self;
-        let has_port = self.backends.address_kind() == AddressKind::HostAndPort;
-        // An invalid address is a fault of its own.
-        let is_founder = founders.iter().any(|it| it == address)
-            || has_port && config::normalize_address(address, true).is_none();
-        faults.extend(match (founders.is_empty(), join.is_empty()) {
-            (true, true) => Some(ConfigFault::NoFounders),
-            (false, false) => Some(ConfigFault::FoundersAndJoin),
-            _ if has_port && config::is_unspecified(address) => {
-                Some(ConfigFault::NoAdvertisedAddress { listen: listen.to_owned() })
-            }
-            (true, false) => None,
-            _ if founders.len() > FOUNDERS_MAX => {
-                Some(ConfigFault::TooManyFounders { count: founders.len() })
-            }
-            _ if is_founder => self.learner_only.then_some(ConfigFault::LearnerAmongFounders),
-            // Nobody can join a fixed membership, and nobody can reach port 0.
-            _ if self.fixed_membership || has_port && address.ends_with(":0") => {
-                Some(ConfigFault::NotAFounder { advertise: address.to_owned(), founders: founders.clone() })
-            }
-            _ => None,
-        });
-        match (join.is_empty(), is_founder) {
-            (false, _) => StartMode::Join(join.clone()),
-            (true, true) => StartMode::Bootstrap(founders.clone()),
-            (true, false) => StartMode::JoinFounders(founders.clone()),
+        if self.spelling == Spelling::Founders && self.discover.len() > FOUNDERS_MAX {
+            faults.push(ConfigFault::TooManyFounders { count: self.discover.len() });
         }
     }
 
-    fn check_membership(&self, address: &String, faults: &mut Vec<ConfigFault>) {
-        if self.leaves_on_stop && self.founders.contains(address) {
-            faults.push(ConfigFault::FounderLeaves);
-        }
+    fn check_membership(&self, faults: &mut Vec<ConfigFault>) {
         if self.expect.is_some() && !self.has_complete_list() {
             let has_hints = !self.peers.is_empty();
             faults.push(if has_hints {
@@ -313,9 +282,6 @@ impl AgentBuilder {
         }
         if let Some(expect) = self.expect.filter(|expect| !(1..=MEMBERS_MAX).contains(expect)) {
             faults.push(ConfigFault::Expect { expect });
-        }
-        if self.fixed_membership && (self.leaves_on_stop || self.has_discovery()) {
-            faults.push(ConfigFault::FixedMembership);
         }
         if !(1..=VOTERS_MAX).contains(&self.voters_max) {
             faults.push(ConfigFault::VotersMax { voters_max: self.voters_max });
@@ -343,7 +309,10 @@ impl AgentBuilder {
 
     /// The timing, and the longest ttl if there is one.
     fn checked_timing(&self, faults: &mut Vec<ConfigFault>) -> (Timing, Option<Duration>) {
-        let ttl_max = self.ttl_max.or(self.expect.map(|_| self.timing.ttl_max_default));
+        // A limit protects nothing where a new cluster doesn't wait.
+        let waits_by_itself = self.expect.is_some() && !self.holders_gone && !self.backends.is_in_process();
+        let default = Some(self.timing.ttl_max_default).filter(|wait| waits_by_itself && !wait.is_zero());
+        let ttl_max = self.ttl_max.or(default);
         let ttl = self.ttl.unwrap_or(self.timing.ttl.min(ttl_max.unwrap_or(Duration::MAX)));
         let timing = Timing { ttl, ..self.timing };
         let dead_after = self.dead_after.unwrap_or(DEFAULT_DEAD_AFTER);
@@ -359,16 +328,11 @@ impl AgentBuilder {
             faults.push(ConfigFault::HoldersGoneInMemory);
         }
 
-        // An agent that waits for `init` may join a cluster without a limit.
-        let may_be_unlimited = !in_memory || self.has_discovery() && self.founders.is_empty();
         match ttl_max {
             Some(value) if !value.subsec_nanos().is_multiple_of(1_000_000) || value > TTL_MAX => {
                 faults.push(ConfigFault::Duration { setting: "ttl_max", value });
             }
             Some(max) if ttl > max => faults.push(ConfigFault::TtlMax { ttl, max }),
-            None if !may_be_unlimited && ttl > timing.ttl_max_default => {
-                faults.push(ConfigFault::TtlMax { ttl, max: timing.ttl_max_default });
-            }
             _ => {}
         }
         (timing, ttl_max)

@@ -1,7 +1,7 @@
 //! The name and the listening address of an agent whose settings have none. All replicas have the same settings, so these must
 //! differ by themselves.
 
-use super::AgentBuilder;
+use super::{AgentBuilder, check::Spelling};
 use crate::{
     config::{self, split_address},
     types::AgentName,
@@ -54,8 +54,9 @@ impl AgentBuilder {
         if let Some(address) = self.listen.as_ref().filter(|_| self.backends.streams.is_some()) {
             return name_on_stream_network(&config::host_name(), address);
         }
-        let usual_port =
-            self.discover.first().and_then(|address| split_address(address)).map(|(_, port)| port);
+        // Data directories have the names that agents with a short spelling have always had.
+        let first_entry = self.discover.first().filter(|_| self.spelling == Spelling::Discover);
+        let usual_port = first_entry.and_then(|address| split_address(address)).map(|(_, port)| port);
         name_on_host(&config::host_name(), self.listen.as_deref().unwrap_or_default(), usual_port)
     }
 }

@@ -105,10 +105,8 @@ impl AgentBuilder {
         let new = name_with_suffix(&config::host_name(), None);
         let Some(stored) = stored.map_err(|_| StartError::Stopped)? else { return Ok(new) };
         if has_suffix(stored.agent.as_str()) {
-            let address = self.advertise.as_ref().or(self.listen.as_ref());
-            let is_founder = address.is_some_and(|address| self.founders.contains(address));
             // No cluster knows this name, and other machines may have booted from the same image.
-            if stored.cluster_id.is_none() && !is_founder {
+            if stored.cluster_id.is_none() {
                 return Ok(new);
             }
             self.spare_name = AgentName::new(new).ok();

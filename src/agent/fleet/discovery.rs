@@ -39,8 +39,7 @@ const QUERY_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) struct Sources {
     pub(crate) names: Vec<String>,
     pub(crate) peers: Vec<Peers>,
-    /// These and `join` come only with hints.
-    pub(crate) founders: Vec<String>,
+    /// Further hints.
     pub(crate) join: Vec<String>,
     pub(crate) kind: AddressKind,
 }
@@ -51,10 +50,8 @@ pub(crate) struct Discovery {
     pub(crate) names: Vec<String>,
     complete_lists: Vec<Peers>,
     hint_lists: Vec<Peers>,
-    /// The founders, and the members to join.
+    /// The members to join, beside hints.
     fixed_hints: Vec<String>,
-    /// If there are any, only they form a cluster.
-    pub(crate) founders: Vec<String>,
     kind: AddressKind,
     /// With this many agents, a cluster forms by itself.
     pub(crate) expect: Option<usize>,
@@ -63,6 +60,8 @@ pub(crate) struct Discovery {
 /// Resolves the complete lists, and remembers their answers. It outlives the nodes of an agent.
 pub(crate) struct Resolver {
     pub(crate) discovery: Arc<Discovery>,
+    /// The address of this agent, if its settings name it.
+    advertised: Option<String>,
     clock: Arc<dyn Clock>,
     answers: Mutex<Answers>,
     /// The same for the [secondary](Listing::secondary) hosts.
@@ -91,15 +90,14 @@ pub(crate) enum Certainty {
 
 impl Discovery {
     pub(crate) fn new(sources: Sources, expect: Option<usize>) -> Self {
-        let Sources { names, peers, founders, join, kind } = sources;
+        let Sources { names, peers, join, kind } = sources;
         let complete_lists: Vec<Peers> = peers.iter().filter(|list| list.is_complete()).cloned().collect();
         injected!(HintsCountAsComplete => let complete_lists = peers.clone());
         Self {
             names,
             complete_lists,
             hint_lists: peers.into_iter().filter(|list| !list.is_complete()).collect(),
-            fixed_hints: founders.iter().cloned().chain(join).collect(),
-            founders,
+            fixed_hints: join,
             kind,
             expect,
         }
@@ -136,9 +134,10 @@ impl Discovery {
 }
 
 impl Resolver {
-    pub(crate) fn new(discovery: Arc<Discovery>, clock: Arc<dyn Clock>) -> Self {
+    pub(crate) fn new(discovery: Arc<Discovery>, advertised: Option<String>, clock: Arc<dyn Clock>) -> Self {
         Self {
             discovery,
+            advertised,
             clock,
             answers: Mutex::default(),
             secondary_answers: Mutex::default(),
@@ -162,7 +161,7 @@ impl Resolver {
             failures.extend(fault.map(|fault| (PEER_LIST.to_owned(), fault)));
             names.extend(addresses);
         }
-        let answers = join_all(names.iter().map(|name| transport.resolve(name))).await;
+        let answers = join_all(names.iter().map(|name| self.resolve_entry(transport, name))).await;
         let mut single_kinds = Vec::new();
         for (name, hosts) in names.iter().zip(answers) {
             let failure = match hosts.map(dual_stack::split) {
@@ -201,7 +200,21 @@ impl Resolver {
         let answers = lock(&self.answers);
         let remembered = hosts.iter().filter(|host| answers.is_missing(host)).cloned().collect();
         let secondary = secondary.into_iter().collect();
-        Listing { hosts, secondary, remembered, failures, is_capped, list: self.discovery.list_kind(), kind }
+        let is_plain = !self.discovery.has_complete_peers() && !names.is_empty() && answer == names;
+        let list = self.discovery.list_kind();
+        Listing { hosts, secondary, remembered, failures, is_capped, is_plain, list, kind }
+    }
+
+    /// The hosts of one entry of a list. The agent's own address needs no name service: only others may be able to resolve it.
+    async fn resolve_entry(&self, transport: &dyn Transport, entry: &String) -> io::Result<Vec<String>> {
+        if self.advertised.as_ref() != Some(entry) {
+            return transport.resolve(entry).await;
+        }
+
+        // Beside other agents its hosts are useful, because those list them.
+        let is_alone = self.discovery.names.len() == 1 && !self.discovery.has_complete_peers();
+        let hosts = if is_alone { None } else { transport.resolve(entry).await.ok() };
+        Ok(hosts.unwrap_or_else(|| vec![entry.clone()]))
     }
 
     /// The names in the last listing for which the query for one kind of addresses may have failed, and why.
@@ -220,7 +233,7 @@ impl Resolver {
     /// Repeats [`find_failed_queries`](Self::find_failed_queries). A failure does a working cluster no harm, so nobody would notice
     /// it before it blocks the next bootstrap. Runs until it is dropped.
     pub(crate) async fn watch_queries(&self) {
-        if self.discovery.names.is_empty() && !self.discovery.has_complete_peers() {
+        if self.discovery.list_kind() == ListKind::Hints {
             return;
         }
 

@@ -115,20 +115,20 @@ pub(crate) async fn time_for_plan(
     Ok(start_unix_ms(&reports))
 }
 
-/// Step 2: the token for the bootstrap entry. `planned` is the time in the plan; a cluster that reopens has none. Cancel-safe.
+/// Step 2: the token for the bootstrap entry. `planned` is the time in the plan. Cancel-safe.
 pub(crate) async fn tokens_above(
     transport: &dyn Transport,
     live: &LiveState,
     own: NodeId,
     founders: &BTreeMap<NodeId, Member>,
-    planned: Option<u64>,
+    planned: u64,
 ) -> Token {
     let Reports { mut reports, silent, .. } =
         Reports::collect(transport, &*live.settings.clock, (own, &live.seen_token), founders).await;
     if !silent.is_empty() {
-        reports.extend(planned.map(|wall_unix_ms| ClockReport { wall_unix_ms, seen_token: None }));
+        reports.push(ClockReport { wall_unix_ms: planned, seen_token: None });
     }
-    Token::floor_at(start_unix_ms(&reports).max(planned.unwrap_or(0)))
+    Token::floor_at(start_unix_ms(&reports).max(planned))
 }
 
 #[cfg(test)]

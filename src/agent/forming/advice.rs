@@ -16,12 +16,16 @@ use crate::{
 
 /// The most stray agents that a remedy names. The details of the wait have all of their hosts.
 const NAMED_STRAYS_MAX: usize = 3;
+/// The most entries of a list that a message names.
+const NAMED_ENTRIES_MAX: usize = 9;
 
 const FOR_A_CLUSTER: &str = "waiting for a cluster to join";
 const FOR_A_COMMAND: &str = "waiting for a cluster to join, or for `leasehold init`";
 const FOR_A_LEADER: &str = "waiting for a leader of the existing cluster";
-const FOR_THE_FOUNDER: &str = "waiting for the founder that forms the cluster";
+const FOR_THE_COORDINATOR: &str = "waiting for the agent that forms the cluster";
 
+const START_FOUNDERS: &str =
+    "check that the agents of the new cluster run, and can reach each other's addresses";
 const SEE_ITS_LOG: &str = "if this lasts, see its log";
 const END_A_RIVAL: &str = "if the recovery was a rehearsal or a mistake, stop its agents; otherwise stop all agents of \
     the earlier generation, and then start them again";
@@ -50,7 +54,11 @@ fn advise(reason: &WaitFor) -> Advice {
             text!["waiting for a route to a peer, which shows the address of this agent; it listens on {listen}"],
             text!["connect this machine to a network, or give the agent its address", set_by("AgentBuilder::advertise")],
         ),
-        WaitFor::OwnAddressInList { list, listen, may_be_cached } => list_this_agent(list, listen, *may_be_cached),
+        WaitFor::OwnAddressInList { list, listen, may_be_cached, has_vote } => {
+            list_this_agent(list, listen, *may_be_cached, *has_vote)
+        }
+        WaitFor::CoveringLists { list, has_vote } => list_all_candidates(list, *has_vote),
+        WaitFor::SameStorage { in_memory } => choose_one_storage(*in_memory),
 
         WaitFor::DirectoryCheck => Advice::new(
             "waiting for other members, to check that the data directory is not an old copy",
@@ -75,21 +83,17 @@ fn advise(reason: &WaitFor) -> Advice {
         WaitFor::SilentSuccessor => Advice::passing(
             "waiting for another answer of a cluster that may have replaced the one in this data directory",
         ),
-        WaitFor::AgentsInSettings => Advice::new(
-            "this agent is the only member of its cluster, and waits for the agents in its settings, which may have \
-             another one",
-            text![
-                "start them, or let this agent reach them; if its cluster has rightly shrunk to this agent, replace the \
-                 list by its own address in ",
-                setting("AgentBuilder::founders")
-            ],
+        WaitFor::EndOfUnrelatedCluster => Advice::new(
+            "waiting, because the list has agents of another cluster than the one in this data directory",
+            "choose one cluster; stop the agents of the other and the holders of its leases, and start those agents with \
+             empty data directories",
         ),
-        WaitFor::ElectionOfListedCluster => Advice::passing("waiting whether another cluster at a listed address elects a leader"),
-
-        WaitFor::DurableVoters => Advice::new(
-            "waiting for voters with data directories, without which the cluster has no quorum",
-            "start them with their data directories; only if those are gone for good, restart all agents that have \
-             no data directory, so that a new cluster can form",
+        WaitFor::AnswersForOnlyMember => Advice::new(
+            "this agent is the only member of its cluster, and waits for the agents in its list, which may have another one",
+            text![
+                "start them, or let this agent reach them; if its cluster has rightly shrunk to this agent, shorten the list",
+                set_by("AgentBuilder::discover")
+            ],
         ),
 
         WaitFor::EndOfRivals => {
@@ -97,13 +101,6 @@ fn advise(reason: &WaitFor) -> Advice {
         }
         WaitFor::SilentRival => Advice::passing("waiting whether another cluster, which had a leader a moment ago, has ended"),
         WaitFor::EndOfOlderLeases => Advice::passing("a new cluster waits until the leases of an earlier one have ended").timed(),
-        WaitFor::PlaceInClustersList => Advice::new(
-            "waiting until the list of the cluster has this agent",
-            text![
-                "a cluster that forms by itself has only voters that its list has; give this agent that list, or ",
-                setting("AgentBuilder::learner_only")
-            ],
-        ),
         WaitFor::Witnesses => Advice::new(
             "waiting for more agents to show which cluster is that of this fleet",
             text![
@@ -133,7 +130,6 @@ fn advise(reason: &WaitFor) -> Advice {
                 setting("AgentBuilder::cluster_name")
             ],
         ),
-        WaitFor::ClusterOfFounders => Advice::new("waiting for the cluster of the founders", "start them"),
         WaitFor::WholeRound => Advice::passing("asking the remaining agents for a cluster"),
         WaitFor::WholeAnswer => Advice::new(
             "waiting for an answer of the name service about both IPv4 and IPv6, because a cluster may run at either",
@@ -176,28 +172,13 @@ fn advise(reason: &WaitFor) -> Advice {
         ),
         WaitFor::ReadyPeers => Advice::new("waiting for other peers", "if this lasts, see their logs"),
 
-        WaitFor::MemberToJoin => Advice::new("waiting for a member of the cluster to join", "start one of these agents"),
-        WaitFor::FoundersToJoin => Advice::new(
-            "this agent is not among the founders, and waits to join their cluster",
-            "start them; if it is meant to be a founder, advertise the address that their list has for it",
-        ),
-        WaitFor::MemberOfExistingCluster => {
-            Advice::new("waiting for a member of the existing cluster", "start the others").with_suspicion(Some(
-                "start the others with their data directories; only if the cluster was never formed, stop \
-                 all founders, delete their data directories and start them again",
-            ))
-        }
-
-        WaitFor::Founders => Advice::new("waiting for founders", start_founders()),
         WaitFor::ClocksOfFounders => Advice::new(
-            "waiting for founders to tell their time",
-            "check that they run, and that this agent can reach their addresses",
+            "waiting for other agents to tell their time",
+            START_FOUNDERS,
         ),
-        WaitFor::Plan { uncalled_address } => Advice::new(FOR_THE_FOUNDER, start_founders())
-            .with_suspicion(uncalled_address.as_deref().and_then(suspect_nat)),
-        WaitFor::Promises => Advice::new("waiting for founders to promise to join the cluster", start_promised()),
+        WaitFor::Promises => Advice::new("waiting for other agents to promise to join the cluster", START_FOUNDERS),
 
-        WaitFor::FirstLogEntry { uncalled_address } => Advice::new(FOR_THE_FOUNDER, start_promised())
+        WaitFor::FirstLogEntry { uncalled_address } => Advice::new(FOR_THE_COORDINATOR, START_FOUNDERS)
             .with_suspicion(uncalled_address.as_deref().and_then(suspect_nat)),
         WaitFor::MessageOfLeader { uncalled_address } => Advice::new(
             "waiting for a message of the leader",
@@ -222,23 +203,65 @@ fn advise(reason: &WaitFor) -> Advice {
     }
 }
 
-fn list_this_agent(list: &str, listen: &str, may_be_cached: bool) -> Advice {
+fn list_this_agent(list: &str, listen: &str, may_be_cached: bool, has_vote: bool) -> Advice {
     let what = text!["waiting until {list} lists this agent, which listens on {listen}"];
-    let remedy = text![
+    let mut remedy = text![
         "add its address to the list",
         set_by("AgentBuilder::discover"),
         "; a name must list agents that aren't ready yet, each with its own address (in Kubernetes: a headless \
-         service with publishNotReadyAddresses); an agent that is never listed needs ",
-        setting("AgentBuilder::learner_only"),
-        " and ",
-        setting("AgentBuilder::advertise")
+         service with publishNotReadyAddresses)"
     ];
+    // A voter would keep its vote.
+    if !has_vote {
+        remedy = text![
+            remedy,
+            "; an agent that is never listed needs ",
+            setting("AgentBuilder::learner_only"),
+            " and ",
+            setting("AgentBuilder::advertise")
+        ];
+    }
     if !may_be_cached {
         return Advice::new(what, remedy);
     }
 
     let remedy = text!["a cache may repeat an old list, often for 30 s; if this lasts longer, ", remedy];
     Advice::new(what, remedy).ordinary()
+}
+
+fn list_all_candidates(list: &[String], has_vote: bool) -> Advice {
+    let own = if list.is_empty() { text!["only hints"] } else { name_entries(list) };
+    let what = text!["waiting until every list has every agent that may vote; this agent has ", own];
+    let remedy = text![
+        "an unlisted voter could go on beside a new cluster, so give every agent the same list with all of them",
+        set_by("AgentBuilder::discover"),
+        ", and restart them in turn; stop an agent before you take it off the lists"
+    ];
+    if has_vote {
+        return Advice::new(what, remedy);
+    }
+    Advice::new(
+        what,
+        text![remedy, "; an agent that is never listed needs ", setting("AgentBuilder::learner_only")],
+    )
+}
+
+fn name_entries(list: &[String]) -> Diagnostic {
+    let named = list[..list.len().min(NAMED_ENTRIES_MAX)].join(",");
+    text![user(named), if list.len() > NAMED_ENTRIES_MAX { " and more" } else { "" }]
+}
+
+fn choose_one_storage(in_memory: bool) -> Advice {
+    let own = if in_memory { "is in memory" } else { "has a data directory" };
+    Advice::new(
+        text!["waiting until all agents that may vote have data directories, or none has; this agent {own}"],
+        text![
+            "give all of them one",
+            set_by("AgentBuilder::data_dir"),
+            " or none, or start those of the other kind with ",
+            setting("AgentBuilder::learner_only")
+        ],
+    )
 }
 
 fn start_voters_with_data(may_be_lost: bool) -> Advice {
@@ -253,7 +276,7 @@ fn start_voters_with_data(may_be_lost: bool) -> Advice {
 }
 
 fn see_coordinator(own_address: &str, has_asked_all: bool) -> Advice {
-    let advice = Advice::new("waiting for the agent that forms the cluster", SEE_ITS_LOG).ordinary();
+    let advice = Advice::new(FOR_THE_COORDINATOR, SEE_ITS_LOG).ordinary();
     if has_asked_all {
         return advice.with_suspicion(suspect_nat(own_address));
     }
@@ -276,26 +299,8 @@ fn stop_strays(strays: &[Stray]) -> Diagnostic {
     ]
 }
 
-fn start_founders() -> Diagnostic {
-    text![
-        "the first start needs every founder, so start them; if a machine is broken, and the cluster has never \
-         run before, start the other founders again with its address as ",
-        setting("AgentBuilder::missing_founders")
-    ]
-}
-
-/// The remedy when founders have promised to join a cluster, and another one is missing.
-fn start_promised() -> Diagnostic {
-    text![
-        "start them with their data directories; if one is lost, stop all founders, delete their data \
-         directories, and start them without it, as described for ",
-        setting("AgentBuilder::missing_founders")
-    ]
-}
-
 impl Diagnose for Hindrance {
     fn diagnostic(&self) -> Diagnostic {
-        let missing_founders = || setting("AgentBuilder::missing_founders");
         match self {
             Self::Failed(line) => Diagnostic::new(line),
 
@@ -305,17 +310,11 @@ impl Diagnose for Hindrance {
             Self::CallingMember { name, cluster } => {
                 text![user(name), ", a member of cluster {cluster}, calls from there"]
             }
-            Self::NoMember => text!["it is not a member of the cluster to join"],
-            Self::AbsentVoter { name } => {
-                text![user(name), " has left this address, and may return with its data"]
-            }
             Self::FormerSelf(node) => text!["it was node {node}"],
             Self::LaterGeneration => {
                 let remedy = text![
                     "if that was a rehearsal or a mistake, stop it, and start a majority of the real voters; \
                      otherwise add its address to this agent's ",
-                    setting("AgentBuilder::join"),
-                    " or ",
                     setting("AgentBuilder::discover")
                 ];
                 text!["it belongs to a later generation of this cluster, which a disaster recovery has made"]
@@ -335,14 +334,19 @@ impl Diagnose for Hindrance {
                 text!["its name also has IPv4 addresses, so none of its IPv6 addresses counts"]
                     .help(text!["give every agent an IPv4 record, or give none of them one"])
             }
-            Self::ListLacksThisAgent => text!["its list lacks this agent"],
+            Self::NotInOwnList { name } => {
+                text![user(name), " may vote, and the list of this agent lacks it"]
+            }
+            Self::ListLacks { list, address } => {
+                text!["its list (", name_entries(list), ") lacks ", user(address)]
+            }
             Self::OtherListing => text!["discovery lists other agents for it than for this one"],
 
-            Self::NoDiscovery => text!["it has founders or members to join"].help(text![
-                "start it with ",
-                setting("AgentBuilder::discover"),
-                ", too"
-            ]),
+            Self::NoDiscovery => {
+                text!["it has release 0.2.0, with founders or members to join"].help("upgrade it, too")
+            }
+            Self::OtherStorage { in_memory: true } => text!["it is in memory"],
+            Self::OtherStorage { in_memory: false } => text!["it has a data directory"],
             Self::NoExpectedNumber => text!["it expects no number of agents"].help(text![
                 "start it with ",
                 setting("AgentBuilder::expect"),
@@ -357,20 +361,6 @@ impl Diagnose for Hindrance {
             }
             Self::OtherTiming { difference } => text!["it has another timing ({difference})"]
                 .help(text!["give all agents the same", set_by("AgentBuilder::timing")]),
-            Self::WaitsForAllFounders { missing } => text!["it waits for all founders"].help(text![
-                "start it with ",
-                missing_founders(),
-                " {missing}, too"
-            ]),
-            Self::WaitsForFounder(founder) => text!["it waits for {founder}"].help(text![
-                "start it with that address as ",
-                missing_founders(),
-                ", too"
-            ]),
-            Self::OtherMissingFounders { theirs, common } => {
-                text!["it has ", missing_founders(), " {theirs}, and another one has {common}"]
-                    .help("give all the same")
-            }
 
             Self::Starting => text!["it is starting, or discovery doesn't show it its own address yet"],
             Self::NotReadyToForm => {
@@ -378,7 +368,6 @@ impl Diagnose for Hindrance {
             }
             Self::Forming => text!["it is about to form a cluster"],
             Self::NoPlanYet => text!["it has not asked for a promise yet"],
-            Self::NoPlanOfFounderYet => Self::NoPlanYet.diagnostic().help(SEE_ITS_LOG),
             Self::PromiseNotStored(detail) => {
                 text!["it can't store its promise ({detail})"].help("check its storage")
             }
@@ -399,8 +388,8 @@ impl StartRefusal {
             Self::OnlyMember { own, hosts } => {
                 let remedy = text![
                     "to join, stop the holders of this agent's leases, and start it with an empty data directory; to \
-                     keep its own cluster, replace the list by its own address in ",
-                    setting("AgentBuilder::founders")
+                     keep its own cluster, take each cluster out of the list of the other",
+                    set_by("AgentBuilder::discover")
                 ];
                 text!["its data directory belongs to another cluster ({own}), of which it is the only member"]
                     .detail(text![
@@ -408,9 +397,16 @@ impl StartRefusal {
                     ])
                     .help(remedy)
             }
-            Self::Superseded => text!["it knows a later start of this member"],
-            Self::FixedMembership(loss) => {
-                text!["{loss}, and an agent with a fixed membership can't join that one"]
+            Self::Trial { own, hosts } => {
+                let remedy = text![
+                    "to join, stop the holders of this agent's leases, and start it without its data, and with the list of \
+                     that cluster",
+                    set_by("AgentBuilder::discover"),
+                    "; to keep its own cluster, take it out of that list"
+                ];
+                text!["that cluster works and lists this agent, which has formed another one ({own}) from a shorter list"]
+                    .detail(text!["it answers at {hosts:?}, and both would grant the same names"])
+                    .help(remedy)
             }
         };
         StartError::MembershipRefused { cluster, detail: detail.to_string() }
@@ -418,16 +414,11 @@ impl StartRefusal {
 }
 
 impl Notice {
-    /// The message for an agent with or without a data directory. The log has the ids and hosts as fields.
-    pub(super) fn message(&self, is_durable: bool) -> Diagnostic {
+    /// The log has the ids and hosts as fields.
+    pub(super) fn message(&self) -> Diagnostic {
         match self {
             Self::OldCopy(_) => text!["the data directory is not the newest state of this member"]
                 .help("the agent comes back as a new member"),
-            Self::AlreadyFormed { .. } if is_durable => {
-                text!["the founders have formed the cluster already, and this agent has no data of it"]
-                    .help("it joins as a new member")
-            }
-            Self::AlreadyFormed { .. } => text!["the cluster exists"].help("this agent joins it as a new member"),
             Self::Conflict { own, other, .. } if own.has_same_origin(*other) => {
                 let own = own.generation();
                 let rival = other.generation();
@@ -438,9 +429,8 @@ impl Notice {
                 text!["split brain after a disaster recovery"].because(cause).help(END_A_RIVAL)
             }
             Self::Conflict { .. } => text!["a second cluster shares an address with this one"].help(
-                "if the founders have formed it after a loss of their data, a name can have two holders: stop \
-                 the agents of the older cluster, and start them without their data; do the same with an agent \
-                 that has run alone, and is meant to join the other cluster",
+                "a list lacks agents of the other cluster, so a name can have two holders: stop the agents of one cluster, and start \
+                 them without their data, and with the list of the other",
             ),
             Self::Twin { .. } => text![
                 "a second cluster has the secret and the name of this fleet, and neither lists an agent of the \
@@ -472,10 +462,6 @@ impl fmt::Display for Loss {
                     later.generation()
                 )
             }
-            Self::GaveWay(working) => write!(
-                f,
-                "the new cluster has granted nothing, and other agents have one that works ({working})"
-            ),
         }
     }
 }

@@ -204,11 +204,7 @@ impl DirectoryCheck {
             is_unused_recovery: self.journal.is_unused_recovery,
             has_log: self.has_log(),
             has_commands: self.journal.has_commands,
-            has_others: if self.has_log() {
-                self.has_others()
-            } else {
-                live.settings.discovery().is_some() || !self.addresses(live).is_empty()
-            },
+            has_others: !self.has_log() || self.has_others(),
             voters: Voters { members: voters, sets: vec![self.journal.voters.clone()] },
         }
     }
@@ -221,10 +217,8 @@ impl DirectoryCheck {
         mut addresses: BTreeSet<String>,
     ) -> CheckAnswers {
         addresses.extend(self.addresses(live));
-        if let Some(resolver) = &live.resolver {
-            // The members may have come back at other addresses.
-            resolver.list(transport).await;
-        }
+        // The members may have come back at other addresses.
+        live.resolver.list(transport).await;
         let state = &DirectoryState {
             node: self.node,
             address: self.address.get(),
@@ -240,7 +234,6 @@ impl DirectoryCheck {
             match answer {
                 Ok(Ok(evidence)) => answers.evidence.push(evidence),
                 Err(CallError::NotSent { reason, .. }) if reason.is_outdated_generation() => {
-                    answers.is_outdated = true;
                     // For a copy, this is the reason that an operator must know. Any other directory still needs its own members,
                     // because the recovery may be a rehearsal.
                     if state.is_copy {

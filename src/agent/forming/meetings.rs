@@ -17,16 +17,16 @@ use futures_util::future::join_all;
 
 use super::{
     belonging::kinship::{self, COMPLETE_PEERS},
-    bootstrap::{Bootstrapper, agreement::Failure},
+    bootstrap::Bootstrapper,
 };
 use crate::{
-    agent::{fleet::discovery::Resolver, live_state::LiveState, settings::AgentSettings},
+    agent::{live_state::LiveState, settings::AgentSettings},
     codec,
     lease::{slow_link_allowance, try_call_once},
     raft::{Consensus, Member, Replica},
     rpc::{Call, Introduction, KnownCluster, MEET, OlderLeases, Standing, StartId, call_method},
     runtime::{self, clock, lock, watch},
-    transport::{Caller, LocalIdentity, Role, Transport},
+    transport::{CallError, Caller, LocalIdentity, Role, Transport},
     types::{ClusterId, NodeId, Token},
 };
 
@@ -47,8 +47,6 @@ pub(crate) struct Meetings {
     pub(crate) start: StartId,
     /// See [`Introduction::secondary_hosts`]. The last round has found them.
     secondary_hosts: Mutex<Vec<String>>,
-    /// See [`Introduction::is_continuous`].
-    pub(crate) is_continuous: watch::Sender<bool>,
 }
 
 impl Meetings {
@@ -79,7 +77,6 @@ impl Meetings {
             _identity: identity,
             start,
             secondary_hosts: Mutex::default(),
-            is_continuous: watch::channel(false).0,
         })
     }
 
@@ -94,48 +91,36 @@ impl Meetings {
                 return KnownCluster { id, has_leader: false, tokens_above: stored };
             };
             let last_token = replica.read().table().last_token().or(stored);
-            let has_quorum = consensus.has_quorum();
-            standing.is_provisional = has_quorum && stance.may_give_way && last_token.is_none();
             // A new cluster that is still waiting will start above the present time.
-            let is_new =
-                || standing.is_provisional || consensus.has_recent_quorum_ack() && !consensus.has_commands();
+            let is_new = || consensus.has_recent_quorum_ack() && !consensus.has_commands();
             let tokens_above =
                 last_token.or_else(|| is_new().then(|| Token::floor_at(clock::wall_unix_ms())));
-            KnownCluster { id, has_leader: has_quorum && !standing.is_provisional, tokens_above }
+            KnownCluster { id, has_leader: consensus.has_quorum(), tokens_above }
         });
         standing.is_forming = stance.is_forming && cluster.is_none();
-        let discovery = self.settings.discovery();
+        let mut member = self.live.member();
+        member.learner_only &= !stance.has_vote;
         let listed = match cluster {
-            Some(_) => {
-                self.live.resolver.as_ref().map(Resolver::last_hosts).filter(|hosts| !hosts.is_empty())
-            }
+            Some(_) => Some(self.live.resolver.last_hosts()).filter(|hosts| !hosts.is_empty()),
             None => stance.readiness.to_wire(),
         };
         Introduction {
             node: self.node_id,
-            member: self.live.member(),
+            member,
             timing: self.live.settings.timing,
             discover: self.names(),
-            expect: discovery.and_then(|discovery| discovery.expect).map(|expect| expect as u64),
+            expect: self.settings.discovery.expect.map(|expect| expect as u64),
             listed,
             cluster,
             secondary_hosts: lock(&self.secondary_hosts).clone(),
-            is_continuous: *self.is_continuous.borrow(),
+            is_continuous: false,
+            is_only_member: stance.is_only_member,
             standing: Some(standing),
         }
     }
 
-    /// The same for another agent. A member without discovery adds its cluster name, by which peers with hints know it.
-    pub(crate) fn answer(&self, running: Option<(&Consensus, &Replica)>) -> Introduction {
-        let mut own = self.introduction(running);
-        if own.discover.is_empty() && own.cluster.is_some() {
-            own.discover = kinship::fleet_names(&[], self.settings.cluster_name.as_ref());
-        }
-        own
-    }
-
     fn names(&self) -> Vec<String> {
-        let Some(discovery) = self.settings.discovery() else { return Vec::new() };
+        let discovery = &self.settings.discovery;
         let mut names = kinship::fleet_names(&discovery.names, self.settings.cluster_name.as_ref());
         names.extend(discovery.has_complete_peers().then(|| COMPLETE_PEERS.to_owned()));
         names
@@ -144,18 +129,14 @@ impl Meetings {
     /// Notes an agent that has asked who this one is. If it has another cluster, the next round asks it, too.
     pub(crate) fn note_caller(&self, address: &str, cluster: Option<ClusterId>) {
         let Some(address) = self.settings.backends.address_kind().normalize(address) else { return };
-        if let Some(resolver) = &self.live.resolver {
-            resolver.note_caller(&address);
-        }
+        self.live.resolver.note_caller(&address);
         let has_other_cluster = cluster.is_some() && cluster != self.bootstrapper.cluster();
         self.live.belonging.lock().handle_caller(address, has_other_cluster);
     }
 
-    /// See [`Resolver::list_new_agents`]. Never resolves.
+    /// See [`Resolver::list_new_agents`](crate::agent::fleet::discovery::Resolver::list_new_agents). Never resolves.
     pub(crate) async fn list_new_agents(&self) -> Infallible {
-        if let Some(resolver) = &self.live.resolver {
-            resolver.list_new_agents(&*self.transport).await;
-        }
+        self.live.resolver.list_new_agents(&*self.transport).await;
         std::future::pending().await
     }
 
@@ -177,7 +158,7 @@ impl Meetings {
     /// Asks the agent at this address who it is. The error is the reason why it didn't say so.
     pub(crate) async fn meet(&self, address: &str) -> Result<Introduction, String> {
         let answer = self.meet_as(address, self.bootstrapper.cluster(), self.measured_answer_time()).await;
-        answer.map_err(|failure| failure.reason)
+        answer.map_err(|failure| failure.reason())
     }
 
     /// The same as an agent of this cluster.
@@ -186,7 +167,7 @@ impl Meetings {
         address: &str,
         cluster: Option<ClusterId>,
         within: Duration,
-    ) -> Result<Introduction, Failure> {
+    ) -> Result<Introduction, CallError> {
         let question = (self.live.address.get(), cluster);
         let (introduction, standing) =
             call_method(&*self.transport, address, MEET, &question, within).await?;

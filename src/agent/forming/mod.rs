@@ -37,7 +37,6 @@
 //! | host | an address at which an agent is asked; the agent may advertise another one |
 //! | complete list, listing | a source that has every running agent, such as a DNS name; the hosts of all such sources |
 //! | hint | a host from a source that may lack any agent, such as mDNS; hints have *settled* when all were asked, and none is new |
-//! | fixed list | the founders, or the members to join, in the settings of an agent without discovery |
 //! | contact | a host beyond the listing: a hint, a former member, or an agent that has called (`belonging/contacts.rs`) |
 //! | secondary host | an IPv6 address of a DNS name that also has IPv4 addresses; the listing lacks it |
 //! | capped answer | an answer of a name service that has only some of its hosts |
@@ -55,7 +54,9 @@
 //!
 //! | term | meaning |
 //! | --- | --- |
-//! | newcomer | an agent with discovery and without a cluster |
+//! | newcomer | an agent without a cluster |
+//! | candidate, covers | an agent that has a vote, or may get one; a list has its address, or all entries of its list (`belonging/coverage.rs`) |
+//! | founders | the agents in the plan of a new cluster |
 //! | guide | another newcomer with an earlier address, which this one keeps asking instead of all hosts |
 //! | survivor | an agent that has forgotten its cluster, because most voters have ended in memory |
 //! | plan, coordinator | the id and the members of a new cluster; the agent that creates the plan |
@@ -69,13 +70,13 @@
 //! | kinship, verdict | whether another agent is of this fleet; whether another cluster is |
 //! | twin | another fleet with the same secret and the same discovery names, such as staging beside production |
 //! | newer, older | the cluster with the larger tokens, and the other one |
+//! | trial | a newer cluster whose list lacks the working one, or whose only member is one data directory |
 //! | report | tells a newer cluster how long the leases of an older one may last, so that it grants nothing until then |
-//! | provisional | a new cluster of founders in memory that has no token yet, and would still give way to an older one |
 //! | generation | a cluster between two disaster recoveries; two generations that both have a leader are *rivals* |
 //!
 //! Three more terms are fields. `Stance` has the decisions so far that an agent's answers depend on. `Standing` is the
-//! part of an introduction that says whether the agent runs, is about to form a cluster, or has a provisional one.
-//! `Round::witnesses` are further voters of another cluster, because one member's word must not decide the verdict.
+//! part of an introduction that says whether the agent runs, or is about to form a cluster.
+//! `Round::witnesses` are further members of another cluster, because one member's word must not decide the verdict.
 
 mod advice;
 pub(super) mod belonging;

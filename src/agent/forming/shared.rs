@@ -25,10 +25,6 @@ impl SharedBelonging {
         self.lock().handle_ready();
     }
 
-    pub(crate) fn handle_first_grant(&self) -> bool {
-        self.lock().handle_first_grant()
-    }
-
     pub(crate) fn handle_silence(&self, host: &str) {
         self.lock().handle_silence(host);
     }

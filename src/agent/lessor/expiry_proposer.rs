@@ -38,9 +38,7 @@ impl ExpiryProposer {
         targets: Vec<(LeaseId, Option<Token>)>,
         causes: Vec<ExpiryCause>,
     ) {
-        let Lessor { consensus, deadlines, reopening, .. } = &*self.lessor;
-        // An expiry grants the name to its first waiter.
-        reopening.wait().await;
+        let Lessor { consensus, deadlines, .. } = &*self.lessor;
 
         let ids: Vec<LeaseId> = targets.iter().map(|(id, _)| *id).collect();
         self.note_expiries(&ids, &causes);

@@ -63,20 +63,11 @@ pub(crate) async fn follow(lessor: &Lessor, live: &LiveState, first_grant: Optio
                 runtime::select2(watch.changed(), runtime::sleep(wait)).await;
                 continue;
             }
-            let tokens_above = first_token::tokens_above(
-                &**transport,
-                live,
-                *node_id,
-                &plan.members,
-                Some(plan.created_unix_ms),
-            )
-            .await;
+            let tokens_above =
+                first_token::tokens_above(&**transport, live, *node_id, &plan.members, plan.created_unix_ms)
+                    .await;
             // It may have been told of older leases meanwhile.
             if !wait_left().is_zero() {
-                continue;
-            }
-            if !live.belonging.handle_first_grant() {
-                runtime::sleep(settings.timing.heartbeat).await;
                 continue;
             }
             let entry =

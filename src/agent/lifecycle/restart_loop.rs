@@ -48,7 +48,6 @@ pub(in crate::agent) async fn run(agent: Arc<CurrentNode>, first: Startup, withi
                 if was_ready {
                     live.renewer.resume();
                 }
-                node.registration().warn_of_other_storage();
                 live.belonging.handle_ready();
                 agent.set_node(node.clone());
                 let Some(loss) = wait_for_loss(&agent, &node).await else { return };

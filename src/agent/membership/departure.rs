@@ -1,8 +1,7 @@
 //! Takes this agent out of the membership, or takes its vote when it stops. `manager/stops.rs` has the leader's side.
 //!
-//! With discovery, an agent that is shut down gives up its vote first: in memory unless it is a founder, and with a data
-//! directory only while enough voters remain, and most of them are durable. With a fixed list it keeps its vote, and
-//! says goodbye only if an agent in memory could get that vote.
+//! An agent that is shut down gives up its vote first: in memory always, and with a data directory only while enough voters
+//! remain.
 
 use std::{sync::Arc, time::Duration};
 
@@ -85,13 +84,7 @@ pub(crate) async fn depart(
     manager: &Arc<MembershipManager>,
     start_number: u64,
 ) {
-    let Some(departure) = context.live.departure_on_stop() else {
-        if may_lose_vote_to_memory(context) {
-            say_goodbye(context, router, manager, Departure::KeepsVote, start_number).await;
-            log_how_to_retire(context);
-        }
-        return;
-    };
+    let departure = context.live.departure_on_stop();
     injected!(StopsWithoutLeaving => return);
     if !give_up_vote(context, router, manager, departure, start_number).await {
         return;
@@ -100,10 +93,9 @@ pub(crate) async fn depart(
         Departure::ForGood => log_too_few_replicas(context),
         Departure::MayReturn { .. } => {
             say_goodbye(context, router, manager, departure, start_number).await;
-            log_how_to_retire(context);
             warn_of_lost_majority(context, router).await;
         }
-        Departure::Leave | Departure::Standby | Departure::KeepsVote => {}
+        Departure::Leave | Departure::Standby => {}
     }
     let NodeContext { settings, node_id, consensus, .. } = context;
     if settings.backends.is_durable() {
@@ -204,25 +196,6 @@ async fn say_goodbye(
     let _ = runtime::timeout(settings.timing.reachable_within() * 2, attempts).await;
 }
 
-fn may_lose_vote_to_memory(context: &NodeContext) -> bool {
-    let NodeContext { settings, consensus, .. } = context;
-    let may_vote_in_memory = |seat: &Seat| seat.member.in_memory && !seat.member.learner_only;
-    settings.backends.is_durable()
-        && !settings.fixed_membership
-        && consensus.membership().members.values().any(may_vote_in_memory)
-}
-
-/// A stop doesn't hand the cluster over to agents in memory.
-fn log_how_to_retire(context: &NodeContext) {
-    if may_lose_vote_to_memory(context) {
-        tracing::info!(
-            "a stopped agent keeps its vote if the data directories need it for their majority; retire such an agent with \
-             `leasehold leave` while it runs, because `leasehold remove` needs a quorum; if DNS drops stopped agents, give the \
-             agents in memory --learner-only"
-        );
-    }
-}
-
 /// For a voter with a data directory, which may be needed for the majority.
 async fn warn_of_lost_majority(context: &NodeContext, router: &Router) {
     let NodeContext { settings, node_id, consensus, .. } = context;
@@ -252,7 +225,7 @@ async fn warn_of_lost_majority(context: &NodeContext, router: &Router) {
 /// fleet passes through this, so it is no warning.
 fn log_too_few_replicas(context: &NodeContext) {
     let NodeContext { settings, node_id, consensus, .. } = context;
-    let Some(expect) = settings.discovery().and_then(|discovery| discovery.expect) else { return };
+    let Some(expect) = settings.discovery.expect else { return };
     let members = consensus.membership().members;
     let replicas =
         members.iter().filter(|(node, seat)| *node != node_id && !seat.member.learner_only).count();

@@ -1,10 +1,5 @@
 //! [`Departure`]: what an agent wants to become of its vote when it stops.
 
-use crate::types::limits::MEMBERS_MAX;
-
-/// The number for [`Departure::KeepsVote`] on the wire. No cluster has so many voters.
-const KEEPS_VOTE: u64 = MEMBERS_MAX as u64 + 1;
-
 /// What an agent does about its membership when it is shut down. A stop looks the same for a restart and for good.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Departure {
@@ -18,8 +13,6 @@ pub(crate) enum Departure {
     /// The agent is durable, and gives up its vote unless fewer voters than these would remain. Otherwise, stopping all
     /// agents in turn would leave all data with the last one.
     MayReturn { voters_min: usize },
-    /// The agent is durable, and only announces its stop.
-    KeepsVote,
 }
 
 impl Departure {
@@ -29,7 +22,6 @@ impl Departure {
             Self::Leave | Self::ForGood => 0,
             Self::Standby => 1,
             Self::MayReturn { voters_min } => voters_min as u64,
-            Self::KeepsVote => KEEPS_VOTE,
         }
     }
 
@@ -38,7 +30,6 @@ impl Departure {
         match (is_in_memory, number) {
             (true, 0) => Self::ForGood,
             (true, _) => Self::Standby,
-            (false, KEEPS_VOTE) => Self::KeepsVote,
             (false, _) => Self::MayReturn { voters_min: usize::try_from(number).unwrap_or(usize::MAX) },
         }
     }
@@ -48,7 +39,6 @@ impl Departure {
         match self {
             Self::Leave | Self::ForGood | Self::Standby => false,
             Self::MayReturn { voters_min } => voters <= voters_min,
-            Self::KeepsVote => true,
         }
     }
 
@@ -75,7 +65,6 @@ mod tests {
             (Standby, true, 1),
             (MayReturn { voters_min: 1 }, false, 1),
             (MayReturn { voters_min: 3 }, false, 3),
-            (KeepsVote, false, 501),
         ] {
             assert_eq!(departure.to_wire(), number);
             assert_eq!(Departure::from_wire(number, is_in_memory), departure);

@@ -67,8 +67,6 @@ pub(crate) struct MembershipManager {
     clock: Arc<dyn Clock>,
     timing: Timing,
     policy: MembershipPolicy,
-    /// Whether no agent may join.
-    is_fixed: bool,
     /// Locked during a change.
     change_lock: Arc<tokio::sync::Mutex<()>>,
     observation: Mutex<Option<Observation>>,
@@ -96,16 +94,6 @@ fn refused<T>(detail: impl Into<String>) -> Result<T, RequestError> {
     Err(RequestError::Refused(detail.into()))
 }
 
-/// The refusal of an operator's request that would break `planner/founders_majority.rs`.
-fn refuse_for_founders(view: &MembershipView, node: NodeId, action: &str) -> Result<(), RequestError> {
-    refused(format!(
-        "{} can't {action}: founders in memory must keep most of the votes, or their next start would form a second cluster \
-         beside the other members; to end the cluster, stop the founders; to change its members freely, give all agents \
-         AgentBuilder::discover",
-        user(view.name(node))
-    ))
-}
-
 fn shutting_down() -> RequestError {
     RequestError::Stopped("the agent is shutting down".into())
 }
@@ -120,7 +108,6 @@ impl MembershipManager {
             clock: settings.clock.clone(),
             timing: settings.timing,
             policy: settings.membership_policy,
-            is_fixed: settings.fixed_membership,
             change_lock: Arc::default(),
             observation: Mutex::default(),
             outages: Mutex::default(),
@@ -202,10 +189,6 @@ impl MembershipManager {
             }
 
             self.ask_for_profiles();
-            if self.is_fixed {
-                continue;
-            }
-
             self.find_unlisted().await;
             let result =
                 self.run_change(|manager, view| async move { manager.execute_next(&view).await }).await;
@@ -226,7 +209,6 @@ impl MembershipManager {
 
     /// Asks discovery about the unreachable members. One that is no longer listed has ended, if it was in memory or has a namesake.
     async fn find_unlisted(&self) {
-        let Some(resolver) = &self.live.resolver else { return };
         let members = self.consensus.membership().members;
         let unreachable = lock(&self.unreachable).clone();
         let silent: Vec<&String> =
@@ -235,7 +217,7 @@ impl MembershipManager {
         if !silent.is_empty() && self.consensus.leadership().is_leader {
             let own = self.live.address.get();
             // A longer pause would be a gap in the observation of the members.
-            let asking = resolver.unlisted(&*self.transport, &own, silent, Certainty::LastAnswer);
+            let asking = self.live.resolver.unlisted(&*self.transport, &own, silent, Certainty::LastAnswer);
             let found = runtime::timeout(self.policy.reachable_within / 2, asking).await.unwrap_or_default();
             unlisted.extend(found.into_iter().cloned());
         }
@@ -307,14 +289,9 @@ impl MembershipManager {
     async fn execute(&self, view: &MembershipView, change: MembershipChange) -> Result<(), RequestError> {
         let MembershipChange { promote, demote, remove, reason } = change;
         if !promote.is_empty() || !demote.is_empty() {
-            if !self.knows_founders(view) {
-                return Err(RequestError::Unavailable(
-                    "the leader has not asked all voters for their settings yet".into(),
-                ));
-            }
             self.confirm_new_voters(view, &promote, &demote).await?;
         }
-        if matches!(reason, ChangeReason::RestoreDurableMajority | ChangeReason::SpreadOverZones) {
+        if reason == ChangeReason::SpreadOverZones {
             // Shrinking relies on the steadiness of all members, so each zone must prove it for longer next time (rule L11).
             let shrinks = demote.len() > promote.len();
             let proven = view.members.iter().filter(|(node, member)| {
@@ -393,11 +370,6 @@ impl MembershipManager {
         let cluster = view.cluster_view(self);
         match cluster.removal_of(node, self.settings.voters_min()) {
             Some(change) => self.execute(&view, change).await,
-            None if cluster.is_needed_by_founders(node)
-                || cluster.breaks_founders_majority(&BTreeSet::new(), &[node].into()) =>
-            {
-                refuse_for_founders(&view, node, "be removed")
-            }
             None => refused(format!(
                 "{} can't be removed now: it is the leader, or the cluster could lose its majority, \
                  because other voters can't be reached; see `members`",
@@ -439,9 +411,6 @@ impl MembershipManager {
             let cluster = view.cluster_view(&manager);
             match cluster.promotion_of(node) {
                 Some(change) => manager.execute(&view, change).await,
-                None if cluster.breaks_founders_majority(&[node].into(), &BTreeSet::new()) => {
-                    refuse_for_founders(&view, node, "become a voter")
-                }
                 None => refused(format!(
                     "{} can't become a voter yet: it has not caught up or can't be reached, \
                      or a majority of the voters can't be reached",
@@ -460,9 +429,8 @@ impl MembershipManager {
             }
 
             let cluster = view.cluster_view(&manager);
-            match cluster.add_successor(true) {
+            match cluster.add_successor() {
                 Some(change) => manager.execute(&view, change).await,
-                None if cluster.is_needed_by_founders(manager.node) => refuse_for_founders(&view, manager.node, "leave"),
                 None => refused(
                     "it is the only voter, and no other member can take over; to end the cluster, stop the agent",
                 ),
@@ -482,7 +450,7 @@ impl MembershipManager {
         membership.is_joint
             || !membership.is_committed
             || self.stopping_members(&membership).iter().any(|node| membership.members.contains_key(node))
-            || !self.is_fixed && !self.view().is_ok_and(is_at_rest)
+            || !self.view().is_ok_and(is_at_rest)
     }
 
     /// Lists the members with the state of their replication. Only the leader knows it.

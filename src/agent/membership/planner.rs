@@ -15,11 +15,7 @@
 //!   enough voters remain.
 //! - **Replacing is quick, shrinking is slow.** A learner takes the vote of a silent voter within seconds, while a majority is left to
 //!   agree. That costs nothing if the voter returns. Fewer voters tolerate fewer failures, so shrinking waits until voters are dead.
-//! - **With a fixed list, a silent voter is more likely restarting than asleep.** So a vote moves quickly only from one
-//!   durable agent to another.
-//! - **Founders in memory keep their majority** (`planner/founders_majority.rs`). Next **durable agents keep theirs**
-//!   (`planner/durable_majority.rs`), and then **votes spread over zones** (`planner/placement.rs`). A durable agent is
-//!   one with a data directory.
+//! - **Votes spread over zones** (`planner/placement.rs`).
 //! - **Lasting faults don't move votes for ever (rule L11).** A voter that answers, however late and also with a hung
 //!   disk, keeps its vote until it is dead. A member *flaps* if it has brief outages again and again
 //!   (`manager/outages.rs`). Learners that don't flap get votes first, and two flapping members don't pass a vote back
@@ -27,11 +23,9 @@
 //! - **Plans converge.** Without new events, a few steps lead to a state with no further step. A test verifies this.
 //!
 //! Rejected: removing a single dead voter without a replacement (four voters tolerate one failure, like five with one
-//! dead); preferring older members (only health, storage and zones count, and the smaller id breaks ties).
+//! dead); preferring older members (only health and zones count, and the smaller id breaks ties).
 
 mod departures;
-mod durable_majority;
-mod founders_majority;
 mod placement;
 
 use std::{
@@ -40,10 +34,7 @@ use std::{
     time::Duration,
 };
 
-use crate::{
-    runtime::injected_bug::injected,
-    types::{Moment, NodeId, sort_by_key},
-};
+use crate::types::{Moment, NodeId, sort_by_key};
 
 /// The operator's settings for the membership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,8 +49,6 @@ pub(crate) struct MembershipPolicy {
     pub(crate) reachable_within: Duration,
     /// A learner replaces a voter that sends no answer at all for this long. At most `dead_after`, and about 3 s by default.
     pub(crate) replace_after: Duration,
-    /// Whether the agent has founders or members to join, and no discovery. Then `replace_after` applies only between durable agents.
-    pub(crate) has_fixed_list: bool,
     /// A voter that is silent for this long is dead. It is replaced, or the voters shrink. 30 s by default.
     pub(crate) dead_after: Duration,
     /// A learner that is silent for this long is removed.
@@ -83,17 +72,6 @@ impl MembershipPolicy {
     }
 }
 
-/// What a restart does to a member.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum MemberKind {
-    /// The agent joins again, as a new member.
-    InMemory,
-    /// The member returns with its data directory.
-    Durable,
-    /// The agent forms a new cluster with the other founders, if they restart too.
-    FounderInMemory,
-}
-
 /// The leader's view of one member.
 ///
 /// An agent that restarts without its data joins under a new node id, so the membership has it twice for a while. Say
@@ -107,13 +85,10 @@ pub(crate) enum MemberKind {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct MemberView {
     pub(crate) is_voter: bool,
-    pub(crate) kind: MemberKind,
     /// The member's zone label, or else the host of its address.
     pub(crate) zone: String,
     /// Whether its settings allow it to vote, and it isn't about to stop.
     pub(crate) may_vote: bool,
-    /// Whether it is unreachable, and a complete list has dropped it.
-    pub(crate) is_unlisted: bool,
     /// Whether its log is nearly as long as the leader's.
     pub(crate) caught_up: bool,
     /// The last answer to the leader; the start of the leadership if that is later.
@@ -165,10 +140,6 @@ pub(crate) enum ChangeReason {
     RemoveDeadVoters,
     /// The cluster has more voters than the policy allows.
     RemoveExtraVoters,
-    /// The founders are in memory, and lack the majority of the votes.
-    RestoreFoundersMajority,
-    /// A learner replaces a healthy voter, on the way to a majority of durable voters.
-    RestoreDurableMajority,
     /// A learner replaces a healthy voter, or the voters shrink, on the way to a quorum that outlasts each zone.
     SpreadOverZones,
     /// A learner has been silent for too long.
@@ -190,12 +161,6 @@ impl fmt::Display for ChangeReason {
                 "voters were silent for too long; the others tolerate more failures without them"
             }
             Self::RemoveExtraVoters => "the cluster has more voters than the setting voters_max",
-            Self::RestoreFoundersMajority => {
-                "founders in memory need most of the votes, so that their restart forms no second cluster"
-            }
-            Self::RestoreDurableMajority => {
-                "most voters need data directories, so that the cluster survives a power cut"
-            }
             Self::SpreadOverZones => "one zone has so many votes that its loss would stop the cluster",
             Self::RemoveLostLearner => "a learner was silent for too long",
             Self::RemoveReplaced => "its agent came back as a new member",
@@ -215,8 +180,6 @@ pub(crate) struct ClusterView<'a> {
     pub(crate) now: Moment,
     pub(crate) leader: NodeId,
     pub(crate) members: &'a BTreeMap<NodeId, MemberView>,
-    /// Whether a member is in memory, or was within `forget_after`. A deployment can stop all of them for a moment.
-    pub(crate) has_memory: bool,
 }
 
 impl ClusterView<'_> {
@@ -226,9 +189,8 @@ impl ClusterView<'_> {
             return None;
         }
 
-        self.restore_founders_majority()
-            // Replacements restore the tolerated failures, and keep the number of voters.
-            .or_else(|| self.replace_dead_voter())
+        // Replacements restore the tolerated failures, and keep the number of voters.
+        self.replace_dead_voter()
             .or_else(|| self.replace_silent_voter())
             // The voters shrink only if no learner can take a dead voter's place.
             .or_else(|| self.remove_dead_voters())
@@ -247,7 +209,7 @@ impl ClusterView<'_> {
         if member.is_voter || !member.caught_up || !self.is_reachable(&node) {
             return None;
         }
-        self.change_with_both_quorums([node].into(), BTreeSet::new(), ChangeReason::Requested)
+        self.change_voters([node].into(), BTreeSet::new(), ChangeReason::Requested)
     }
 
     /// Whether the member answered the leader a moment ago.
@@ -299,18 +261,6 @@ impl ClusterView<'_> {
         followers
     }
 
-    fn kind(&self, node: &NodeId) -> Option<MemberKind> {
-        self.members.get(node).map(|member| member.kind)
-    }
-
-    fn is_durable(&self, node: &NodeId) -> bool {
-        self.kind(node) == Some(MemberKind::Durable)
-    }
-
-    fn is_living_founder(&self, node: &NodeId) -> bool {
-        self.kind(node) == Some(MemberKind::FounderInMemory) && self.is_reachable(node) && self.may_vote(node)
-    }
-
     fn may_vote(&self, node: &NodeId) -> bool {
         self.members.get(node).is_some_and(|member| member.may_vote)
     }
@@ -333,31 +283,13 @@ impl ClusterView<'_> {
         self.count_reachable(voters).saturating_sub(voters.len() / 2 + 1)
     }
 
-    /// The change of voters, if it costs neither the quorum nor the durable majority. Every automatic change comes from here.
+    /// The change of voters, if both the old and the new majority are reachable. Every change of voters comes from here.
     fn change_voters(
         &self,
         promote: BTreeSet<NodeId>,
         demote: BTreeSet<NodeId>,
         reason: ChangeReason,
     ) -> Option<MembershipChange> {
-        if self.breaks_durable_majority(&promote, &demote, reason) {
-            return None;
-        }
-        self.change_with_both_quorums(promote, demote, reason)
-    }
-
-    /// The change of voters, if both the old and the new majority are reachable, and founders in memory keep theirs.
-    /// That is enough for an operator's request.
-    fn change_with_both_quorums(
-        &self,
-        promote: BTreeSet<NodeId>,
-        demote: BTreeSet<NodeId>,
-        reason: ChangeReason,
-    ) -> Option<MembershipChange> {
-        if self.breaks_founders_majority(&promote, &demote) {
-            return None;
-        }
-
         // The joint configuration commits nothing without both majorities, and can't be taken back.
         if !self.has_quorum(&self.voters()) || !self.has_quorum(&self.voters_after(&promote, &demote)) {
             return None;
@@ -377,11 +309,9 @@ impl ClusterView<'_> {
     }
 
     fn replace_dead_voter(&self) -> Option<MembershipChange> {
-        // A voter that has announced its stop (`manager/stops.rs`) needs no time to count as dead. The exception is a
-        // durable agent with a fixed list, which announces each restart in that way.
+        // A voter that has announced its stop (`manager/stops.rs`) needs no time to count as dead.
         let has_stopped = |(node, member): &(&NodeId, &MemberView)| {
-            let may_be_restarting = self.policy.has_fixed_list && self.is_durable(node);
-            member.is_voter && !member.may_vote && !self.is_reachable(node) && !may_be_restarting
+            member.is_voter && !member.may_vote && !self.is_reachable(node)
         };
         let stopped = self.members.iter().filter(has_stopped).map(|(node, _)| *node);
         let dead = self.dead_voters().into_iter().filter(|voter| !self.awaits_successor(voter));
@@ -424,13 +354,6 @@ impl ClusterView<'_> {
 
     /// For how long a silent voter keeps its vote from this learner.
     fn patience(&self, voter: &NodeId, learner: &NodeId) -> Duration {
-        // A restart must neither move a vote into memory, nor cost a founder in memory its vote.
-        let stays_durable = self.is_durable(voter) && self.is_durable(learner);
-        injected!(FounderLosesVote => let stays_durable = true);
-        if self.policy.has_fixed_list && !stays_durable {
-            return self.policy.dead_after;
-        }
-
         // Two flapping members must not pass a vote back and forth.
         if self.is_flapping(voter) && self.is_flapping(learner) {
             return self.policy.replace_flapping_after();
@@ -466,7 +389,6 @@ impl ClusterView<'_> {
             self.best_learners(voters).into_iter().filter(|learner| !namesakes.contains(learner))
         };
 
-        // The durable majority needs at most one of two new votes, so the first choice is free.
         let first: BTreeSet<NodeId> = learners_for(&voters).take(count - 1).collect();
         learners_for(&(&voters | &first))
             .map(|last| &first | &[last].into())
@@ -489,11 +411,7 @@ impl ClusterView<'_> {
     fn remove_lost_learner(&self) -> Option<MembershipChange> {
         let learners = || self.members.iter().filter(|(_, member)| !member.is_voter);
         let replaced = learners().find(|(node, member)| member.is_replaced && !self.is_reachable(node));
-        let lost = || {
-            learners().find(|(node, _)| {
-                self.silence(node) >= self.policy.forget_after && !self.is_among_last_durable(node)
-            })
-        };
+        let lost = || learners().find(|(node, _)| self.silence(node) >= self.policy.forget_after);
         replaced
             .map(|(node, _)| remove_learner(*node, ChangeReason::RemoveReplaced))
             .or_else(|| lost().map(|(node, _)| remove_learner(*node, ChangeReason::RemoveLostLearner)))

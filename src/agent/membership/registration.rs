@@ -6,7 +6,7 @@
 //!
 //! The request also tells each agent the present address. Without a leader, the voters may need it to elect one. An agent whose
 //! log is behind doesn't know all voters, so after a long silence it also asks the members that the others know. Voters that have moved
-//! stay apart only if no agent that they can find lists one of them. Then discovery or `join` must have their present addresses.
+//! stay apart only if no agent that they can find lists one of them. Then discovery must have their present addresses.
 
 use std::{
     sync::{
@@ -31,7 +31,7 @@ use crate::{
         live_state::LiveState,
         progress_log::ProgressLog,
         requests::router::Router,
-        settings::{AgentSettings, StartMode},
+        settings::AgentSettings,
     },
     config::timers::ANSWER_TIME_MAX,
     lease::{call_once, try_call_once},
@@ -128,12 +128,6 @@ impl Registration {
     /// Whether this agent bootstrapped the cluster together with the other founders.
     pub(crate) fn is_founder(&self) -> bool {
         self.is_founder
-    }
-
-    /// Whether this entry in the plan of the bootstrap is the one that this agent wants.
-    pub(crate) fn is_as_planned(&self, planned: &Member) -> bool {
-        let Member { start_number, version, ttl_max_ms, .. } = self.member;
-        (start_number, version, ttl_max_ms) == (0, planned.version, planned.ttl_max_ms)
     }
 
     fn wants_no_vote(&self) -> bool {
@@ -246,11 +240,10 @@ impl Registration {
             let membership = self.consensus.membership();
             let voters = || membership.members.iter().filter(|(_, seat)| seat.is_voter);
             let votes = voters().any(|(node, _)| *node == self.node_id);
-            // With a data directory or with discovery, it may have got the vote of another member. Then the former self only
-            // loses its vote when there is one more learner.
+            // It may have got the vote of another member. Then the former self only loses its vote when there is one more learner.
             let former = voters()
                 .find(|(node, seat)| **node != self.node_id && seat.member.agent == self.member.agent)
-                .filter(|_| !votes || self.member.in_memory && self.settings.discovery().is_none());
+                .filter(|_| !votes);
             // An even number of voters can't afford more failures than one less.
             let is_needed =
                 self.member.in_memory && !votes && voters().count() % 2 == 0 && voters().count() < voters_max;
@@ -361,11 +354,6 @@ impl Registration {
                     Hindrance::Failed(error.reason())
                 }
             };
-            let is_member = membership.members.values().any(|seat| seat.member.addr == address);
-            if !is_member && matches!(self.settings.start_mode, StartMode::Join(_)) {
-                // It may be a load balancer that has chosen an agent without a majority.
-                let _ = self.transport.reconnect(&address, REQUEST_TIMEOUT).await;
-            }
             pass.failures.insert(address, failure);
         }
         Ok(false)
@@ -509,18 +497,5 @@ impl Registration {
         let listed = membership.members.get(&self.node_id);
         listed.is_some_and(|seat| seat.member == self.wanted(&membership))
             && self.consensus.silence() < 2 * self.settings.timing.heartbeat
-    }
-
-    /// Warns if this agent keeps everything in memory, and a voter doesn't.
-    pub(crate) fn warn_of_other_storage(&self) {
-        let members = self.consensus.membership().members;
-        let is_mixed = || members.values().any(|seat| seat.is_voter && !seat.member.in_memory);
-        if self.member.in_memory && !self.member.learner_only && is_mixed() {
-            tracing::warn!(
-                agent = %self.settings.name,
-                "this agent has no data directory, but others have one; each restart costs its vote for a while, so \
-                 start it with AgentBuilder::data_dir, or with AgentBuilder::learner_only"
-            );
-        }
     }
 }

@@ -173,13 +173,6 @@ impl LeaderHandler {
         now: Moment,
         allowed_ttl_ms: &mut Option<u64>,
     ) -> Result<(), RequestError> {
-        // Any command that ends a lease can grant its name to a waiter.
-        let may_grant =
-            || matches!(command, Command::Acquire(_)) || self.replica.read().table().counts().waiters > 0;
-        if let Some(left) = self.lessor.reopening.time_left().filter(|_| may_grant()) {
-            return Err(wait_for_older_leases(left));
-        }
-
         let Command::Acquire(acquire) = command else { return Ok(()) };
         let needed = acquire.version_min();
         if needed > OLDEST_FORMAT_VERSION && self.lessor.cluster_version() < needed {

@@ -221,8 +221,9 @@ impl AgentServer {
     fn introduce(&self, caller: &Caller, address: &str, cluster: Option<ClusterId>) -> Introduction {
         self.meetings.note_call(caller, cluster);
         self.meetings.note_caller(address, cluster);
-        self.meetings
-            .answer(self.serving.get().map(|serving| (serving.node.consensus(), serving.node.replica())))
+        self.meetings.introduction(
+            self.serving.get().map(|serving| (serving.node.consensus(), serving.node.replica())),
+        )
     }
 
     async fn handle_meeting(&self, caller: &Caller, payload: Bytes) -> Result<Bytes, RequestRefusal> {
@@ -326,9 +327,9 @@ impl AgentServer {
         require_member(caller)?;
         let request: BootstrapRequest = decode(&payload)?;
         // This may write to the disk, which must not block the task that reads the connection.
-        let (bootstrapper, from) = (self.bootstrapper.clone(), caller.remote.clone());
+        let bootstrapper = self.bootstrapper.clone();
         let stance = self.start.live.belonging.stance();
-        let response = runtime::spawn_blocking(move || bootstrapper.handle(request, &from, &stance)).await;
+        let response = runtime::spawn_blocking(move || bootstrapper.handle(request, &stance)).await;
         let response =
             response.map_err(|_| RequestRefusal::new(code::NOT_SERVING, "this agent is shutting down"))?;
         respond(caller, &response)

@@ -1,11 +1,11 @@
-//! Phase 4: waits until the node has a cluster (`forming/belonging/joining.rs`).
+//! Phase 4: waits until the node has a cluster (`forming/belonging/seeking.rs`).
 
 use std::time::Duration;
 
 use super::{StartFailure, Startup};
 use crate::{
     agent::forming::{
-        belonging::protocol::{Commitment, Event},
+        belonging::protocol::Event,
         bootstrap::BootstrapPlan,
         driver::{Data, Driver},
     },
@@ -30,14 +30,9 @@ pub(super) async fn run(
     has_log: bool,
 ) -> Result<FoundCluster, StartFailure> {
     let Startup { settings, live, bootstrapper, .. } = startup;
-    let commitment = match (bootstrapper.cluster(), bootstrapper.plan()) {
-        (_, Some(plan)) if !has_log => {
-            Commitment::Promised { is_coordinator: plan.coordinator == startup.node_id }
-        }
-        (Some(_), _) => Commitment::Member,
-        (None, _) => Commitment::None,
-    };
-    let found = driver.run(Data::None, Event::Recovered(commitment)).await;
+    // A promise without a log is not stored, but one may have come since the start.
+    let is_member = bootstrapper.cluster().is_some() && (has_log || bootstrapper.plan().is_none());
+    let found = driver.run(Data::None, Event::Recovered { is_member }).await;
     startup.init_requests.clear();
     found?;
     let id = bootstrapper.cluster().ok_or(StartError::Stopped)?;

@@ -100,9 +100,9 @@ impl StartHandle {
         Detail::still_starting(self.progress.summary()).to_string()
     }
 
-    /// Empty without discovery.
+    /// Empty with only hints.
     pub(super) fn discovery_names(&self) -> &[String] {
-        self.settings.discovery().map_or(&[], |discovery| &discovery.names)
+        &self.settings.discovery.names
     }
 
     /// Handles an operator's command to form a cluster.
@@ -111,13 +111,10 @@ impl StartHandle {
             return Err(RequestError::Unavailable("the agent is not running".into()));
         };
         match bootstrapper.cluster() {
-            Some(cluster) if self.live.belonging.stance().may_forget => {
-                Err(RequestError::Unavailable(format!("the agent belongs to cluster {cluster}, and hears no leader").into()))
-            }
-            Some(cluster) => Ok(InitReply::Exists(cluster)),
-            None if self.settings.discovery().is_none_or(|it| !it.founders.is_empty()) => Err(RequestError::Refused(
-                "the agent has founders or members to join, and needs no command; only agents with AgentBuilder::discover, or with peers and without founders, do".to_owned(),
+            Some(cluster) if self.live.belonging.stance().may_forget => Err(RequestError::Unavailable(
+                format!("the agent belongs to cluster {cluster}, and hears no leader").into(),
             )),
+            Some(cluster) => Ok(InitReply::Exists(cluster)),
             None => {
                 drop(bootstrapper);
                 self.init_requests.request(holders_gone, within).await

@@ -1,6 +1,6 @@
 //! Phase 1: opens the port and the storage. Empty storage gets a new node id, so its agent is a new member.
 //!
-//! With discovery, so does storage that has no cluster yet. It may be in the image of many machines, and no check notices a copy of a
+//! So does storage that has no cluster yet. It may be in the image of many machines, and no check notices a copy of a
 //! whole disk.
 
 use std::sync::Arc;
@@ -29,16 +29,10 @@ pub(super) async fn run(live: Arc<LiveState>, listen: &str) -> Result<Startup, S
         cluster_name: settings.cluster_name.clone(),
         version: codec::newest_version(),
     });
-    let others = match settings.discovery() {
-        Some(discovery) => discovery.names.iter().chain(&discovery.founders).cloned().collect(),
-        None => settings.start_mode.addresses(),
-    };
-    let others = (live.address.get() == settings.listen).then_some(&others[..]);
+    let others = (live.address.get() == settings.listen).then_some(&settings.discovery.names[..]);
     let transport = settings.backends.bind(listen, others, &settings.timing, identity_changes).await?;
-    // A coordinator may have put the node id of a founder into its plan.
-    let renews_unused = settings.discovery().is_some() && live.own_founders().is_none();
     let MemberStorage { node_id, plan, cluster, save_cluster, journal, recovered, identity_store } =
-        match settings.backends.open(&settings.name, renews_unused).await {
+        match settings.backends.open(&settings.name).await {
             Ok(storage) => storage,
             Err(error) => {
                 transport.shutdown().await;
@@ -50,14 +44,8 @@ pub(super) async fn run(live: Arc<LiveState>, listen: &str) -> Result<Startup, S
         identity.cluster = cluster;
     });
     let joined = cluster.filter(|_| plan.is_none());
-    let bootstrapper = Bootstrapper::new(
-        node_id,
-        live.member(),
-        live.own_founders().map(|it| (it.to_vec(), settings.missing_founders.clone())).unwrap_or_default(),
-        (plan, joined),
-        save_cluster,
-        live.seen_token.clone(),
-    );
+    let bootstrapper =
+        Bootstrapper::new(node_id, live.member(), (plan, joined), save_cluster, live.seen_token.clone());
     let progress = Arc::new(ProgressLog::new(settings.clock.as_ref()));
     let bound = transport.address().and_then(|address| address.parse().ok());
     let meetings = Meetings::new(live.clone(), node_id, bound, bootstrapper.clone());

@@ -83,39 +83,29 @@ async fn become_member(
     node: &Arc<Node>,
     found: &FoundCluster,
 ) -> Result<(), StartFailure> {
-    let (Startup { settings, progress, .. }, registration) = (startup, node.registration());
-    let (cluster, is_fixed) = (found.id, settings.fixed_membership);
-    // With a fixed membership, the founders are members already, with the data that the plan has. Another agent
-    // registers too: then it learns that it can't join.
-    let planned = found.plan.as_ref().and_then(|plan| plan.members.get(&startup.node_id));
-    if !is_fixed || !planned.is_some_and(|planned| registration.is_as_planned(planned)) {
-        match registration.register(progress).await {
-            Ok(()) => {}
-            Err(RegistrationError::Superseded) => {
-                return node.driver().run(Data::None, Event::Superseded(cluster)).await;
-            }
-            Err(RegistrationError::Refused(detail)) => {
-                return Err(StartError::MembershipRefused { cluster, detail }.into());
-            }
+    let (Startup { progress, .. }, registration) = (startup, node.registration());
+    match registration.register(progress).await {
+        Ok(()) => {}
+        Err(RegistrationError::Superseded) => return node.driver().run(Data::None, Event::Superseded).await,
+        Err(RegistrationError::Refused(detail)) => {
+            return Err(StartError::MembershipRefused { cluster: found.id, detail }.into());
         }
     }
+
     let wait = found.grants_in;
     if registration.is_founder() && !wait.is_zero() {
         progress
             .note(format!("a new cluster waits for {wait:?}, until the leases of an earlier one have ended"));
-    } else if settings.discovery().is_some() || node.consensus().has_quorum() {
+    } else {
         progress.note("catching up with the leader".to_owned());
     }
-    if is_fixed {
+
+    let ready = async {
         wait_until_ready(node).await;
-    } else {
-        let ready = async {
-            wait_until_ready(node).await;
-            registration.take_place(progress).await;
-        };
-        // The member may be removed again before it knows a leader.
-        runtime::select2(ready, node.clone().keep_registered()).await;
-    }
+        registration.take_place(progress).await;
+    };
+    // The member may be removed again before it knows a leader.
+    runtime::select2(ready, node.clone().keep_registered()).await;
     Ok(())
 }
 

@@ -43,11 +43,7 @@ pub(super) async fn run(
     }));
     if context.settings.backends.is_tcp() {
         let live = context.live.clone();
-        context.tasks.spawn(async move {
-            if let Some(resolver) = &live.resolver {
-                resolver.watch_queries().await;
-            }
-        });
+        context.tasks.spawn(async move { live.resolver.watch_queries().await });
     }
     if !context.settings.backends.is_in_process() {
         context.tasks.spawn(wall_clocks::compare_with_leader(context.clone()));

@@ -1,5 +1,6 @@
 //! Which cluster an agent belongs to: drawn situations, and rules for thousands of random ones.
 
+mod coverage;
 mod directories;
 mod known_clusters;
 mod twins;
@@ -15,10 +16,8 @@ use crate::{
         contacts::Contacts,
         copy_check::Directory,
         kinship::{View, fleet_names},
-        newcomer::{Decision, Founding, Newcomer},
-        protocol::{
-            Action, Commitment, Event, Loss, Meeting, Question, RollCall, RunningNode, StoredCluster,
-        },
+        newcomer::{Decision, Newcomer},
+        protocol::{Action, Event, Loss, Meeting, Question, RollCall, RunningNode, StoredCluster},
         reasons::{Hindrance, Wait, failed},
         round::{ListKind, Listing, Round, Settling},
         succession::OwnCluster,
@@ -56,7 +55,7 @@ impl Scene {
     /// The agent at `a` expects three, and has asked the hosts from `b` on. Each has a word:
     ///
     /// - `-` is silent;
-    /// - `k` has the same name to discover, `f` has founders, and `o` has another name and an older release;
+    /// - `k` has the same name to discover, `f` is a founder of release 0.2.0, and `o` has another name and an older release;
     /// - `l` has another name that lists the same hosts, and `s` one that lists others;
     /// - a digit follows if it has that cluster, and then `?` if it hears no leader.
     fn drawn(words: &str) -> Self {
@@ -80,9 +79,10 @@ impl Scene {
                 member: member(host),
                 secondary_hosts: Vec::new(),
                 is_continuous: false,
+                is_only_member: false,
                 timing: Timing::default(),
                 discover: discover.into_iter().map(String::from).collect(),
-                expect: Some(3),
+                expect: if word.starts_with(['f', 'o']) { None } else { Some(3) },
                 listed,
                 standing: None,
                 cluster: word.get(1..2).map(|digit| known(digit.parse().unwrap())),
@@ -111,8 +111,8 @@ impl Scene {
             is_commanded: false,
             steady_for: LONG,
             survived: None,
-            founding: Founding::WithoutFounders,
-            silent_in_settings: Default::default(),
+            allows_even_voters: false,
+            missing_answers: Default::default(),
             caller: None,
         }
     }
@@ -197,7 +197,6 @@ fn outcome(machine: &mut Belonging, event: Event) -> String {
 
 fn step(newcomer: Newcomer<'_>) -> String {
     match newcomer.decide() {
-        Decision::Found => "continue".to_owned(),
         Decision::Wait(wait) => advice(&wait),
         Decision::Form(founders) => {
             format!("form {} of {}", founders.voters().len(), founders.members().len())
@@ -214,7 +213,7 @@ fn newcomer_joins_its_own_fleet_and_forms_only_with_all_listed_hosts() {
         ("l l", "form 3 of 3"),
         ("k", "lists 2 of the 3"),
         ("k k -", "waiting for the agents that discovery lists"),
-        ("k k f", "start it with AgentBuilder::discover"),
+        ("k k f", "upgrade it, too"),
         ("k1 - -", "join 1"),
         ("k1? k1", "join 1"),
         ("k1? k k", "waiting for a leader"),
@@ -271,11 +270,18 @@ fn cluster_forms_when_the_hosts_of_all_agents_have_stopped_growing() {
 }
 
 #[test]
-fn data_directories_get_the_first_votes() {
-    let mut scene = Scene::drawn("k k k");
-    scene.round.agents.get_mut("d").unwrap().member.in_memory = false;
-    let Decision::Form(founders) = scene.newcomer().decide() else { panic!("{scene:?}") };
-    assert!(founders.voters().iter().map(|node| founders.members()[node].addr.as_str()).eq(["a", "b", "d"]));
+fn plain_addresses_need_no_steady_time() {
+    let mut scene = Scene::drawn("k k");
+    scene.round.listing.is_plain = true;
+    assert_eq!(step(Newcomer { steady_for: Duration::ZERO, ..scene.newcomer() }), "form 3 of 3");
+}
+
+#[test]
+fn all_four_agents_of_a_test_cluster_vote() {
+    assert_eq!(
+        step(Newcomer { allows_even_voters: true, ..Scene::drawn("k k k").newcomer() }),
+        "form 4 of 4"
+    );
 }
 
 #[test]
@@ -291,6 +297,8 @@ fn cluster_name_outweighs_the_names_to_discover() {
         agent.discover = fleet_names(&agent.discover, Some(&ClusterName::new("prod").unwrap()));
     };
     let mut scene = Scene::drawn("s1 k2 k2");
+    // With `expect`, its list would have to cover this agent.
+    scene.round.agents.get_mut("b").unwrap().expect = None;
     name(&mut scene.own);
     assert_eq!(step(scene.newcomer()), "join 2", "a running cluster can get a name");
     name(scene.round.agents.get_mut("b").unwrap());
@@ -399,12 +407,7 @@ fn cluster_in_memory_is_lost_when_most_voters_are_replaced_or_unlisted() {
         let answering = voters.members.iter().filter(|(_, voter)| running.contains(&voter.addr));
         for has_living_member in [false, true] {
             let names = answering.clone().map(|(node, voter)| (voter.agent.clone(), *node)).collect();
-            let sightings = Sightings {
-                running: names,
-                taken: set(taken),
-                unlisted: set(unlisted),
-                ..Sightings::default()
-            };
+            let sightings = Sightings { running: names, taken: set(taken), unlisted: set(unlisted) };
             let node = RunningNode { has_commands: true, ..RunningNode::default() };
             let voters = voters.clone();
             let roll_call =
@@ -433,24 +436,18 @@ fn with_hints(words: &str) -> Scene {
 }
 
 #[test]
-fn hints_form_a_cluster_only_by_command_or_by_founders_when_they_have_settled() {
-    use Founding::{AsFounder, ByOthers, WithoutFounders};
-    for (words, founding, is_commanded, is_settled, expected) in [
-        ("k k k k", WithoutFounders, false, true, "or for `leasehold init`"),
-        ("k k -", WithoutFounders, true, false, "no new address"),
-        ("k k -", WithoutFounders, true, true, "form 3 of 3"),
-        ("k k1?", WithoutFounders, true, true, "waiting for a leader"),
-        ("- - - k1", WithoutFounders, true, false, "join 1"),
-        ("k k", AsFounder, false, false, "no new address"),
-        ("k k", AsFounder, false, true, "continue"),
-        ("k k1?", AsFounder, false, true, "waiting for a leader"),
-        ("k k1", AsFounder, false, true, "join 1"),
-        ("k k", ByOthers, true, true, "the cluster of the founders"),
+fn hints_form_a_cluster_only_by_command_when_they_have_settled() {
+    for (words, is_commanded, is_settled, expected) in [
+        ("k k k k", false, true, "or for `leasehold init`"),
+        ("k k -", true, false, "no new address"),
+        ("k k -", true, true, "form 3 of 3"),
+        ("k k1?", true, true, "waiting for a leader"),
+        ("- - - k1", true, false, "join 1"),
     ] {
         let mut scene = with_hints(words);
         scene.round.settling = if is_settled { Settling::Settled } else { Settling::NewHints };
-        let found = step(Newcomer { founding, is_commanded, ..scene.newcomer() });
-        assert!(found.contains(expected), "{words}, {founding:?}: {found}");
+        let found = step(Newcomer { is_commanded, ..scene.newcomer() });
+        assert!(found.contains(expected), "{words}: {found}");
     }
 }
 
@@ -521,7 +518,8 @@ fn nothing_advises_init_while_a_member_calls() {
 fn peer_that_a_complete_list_lacks_joins_only_without_a_vote() {
     let mut scene = with_hints("k1 k1");
     scene.round.agents.get_mut("c").unwrap().expect = Some(3);
-    assert!(step(scene.newcomer()).contains("its list lacks this agent"));
+    scene.round.agents.get_mut("c").unwrap().discover.push("app".to_owned());
+    assert!(step(scene.newcomer()).contains("its list (app) lacks a"));
     scene.own.member.learner_only = true;
     assert_eq!(step(scene.newcomer()), "join 1");
 }
@@ -535,6 +533,8 @@ fn agent_at_an_unlisted_address_needs_more_than_a_common_name() {
     assert!(!scene.view().is_kin(&same), "it has the same name in another network");
     scene.round.former_cluster = Some(cluster(2));
     assert!(scene.view().is_kin(&stranger));
+    assert!(step(scene.newcomer()).contains("its list (test) lacks a"));
+    scene.round.agents.get_mut("c").unwrap().expect = None;
     assert_eq!(step(scene.newcomer()), "join 2");
 }
 

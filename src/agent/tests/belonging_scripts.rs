@@ -8,13 +8,11 @@ use crate::{
         Belonging, Rules,
         contacts::Contacts,
         copy_check::CheckAnswers,
-        newcomer::Founding,
-        protocol::{Commitment, Event, Formation, Meeting, RunningNode, StoredCluster},
+        protocol::{Event, Formation, Meeting, RunningNode},
         round::{ListKind, Listing, Round, Settling},
         succession::OwnCluster,
     },
     config::Timing,
-    error::StartError,
     rpc::{DirectoryEvidence, Introduction, KnownCluster, Standing},
     types::{ClusterId, Moment, NodeId, Token},
 };
@@ -37,7 +35,7 @@ fn recovery(random: u32, unix_ms: u64) -> OwnCluster {
 }
 
 /// A member has answered the check of a directory, and has no objection.
-fn confirmation() -> Event {
+pub(super) fn confirmation() -> Event {
     let voters = "abc".chars().map(node).collect();
     let evidence =
         DirectoryEvidence { forgotten: None, has_quorum: false, seen_at: None, node: node('b'), voters };
@@ -50,7 +48,6 @@ struct Peer {
     is_running: bool,
     has_leader: bool,
     is_commanded: bool,
-    seen_token: Option<Token>,
 }
 
 /// Agents with one cluster name. The voters of every cluster are `a`, `b` and `c`.
@@ -75,14 +72,7 @@ impl Script {
     fn add(&mut self, host: char, machine: Belonging, cluster: Option<OwnCluster>) {
         self.peers.insert(
             host,
-            Peer {
-                machine,
-                cluster,
-                is_running: false,
-                has_leader: false,
-                is_commanded: false,
-                seen_token: None,
-            },
+            Peer { machine, cluster, is_running: false, has_leader: false, is_commanded: false },
         );
     }
 
@@ -119,25 +109,12 @@ impl Script {
     }
 
     /// Starts an agent in memory, until it looks for a cluster.
-    fn start(&mut self, host: char, founding: Founding) {
-        let rules = Rules { founding, is_durable: false, ..self.rules() };
+    fn start(&mut self, host: char) {
+        let rules = Rules { is_durable: false, ..self.rules() };
         self.add(host, Belonging::new(rules, Contacts::default()), None);
         self.expect(host, Event::Opened { directory: None, stored: None }, "Meet");
         self.meet(host, "", "proceed");
-        self.expect(host, Event::Recovered(Commitment::None), "Meet");
-    }
-
-    /// Lets a founder in memory form a cluster, which has no token yet.
-    fn found(&mut self, host: char, id: ClusterId) {
-        self.start(host, Founding::AsFounder);
-        self.meet(host, "", "Agree");
-        self.expect(host, Event::Promised { is_of_founders: true }, "Agree");
-        self.expect(host, Event::Agreed, "proceed");
-        self.expect(host, Event::Running(id), "Meet");
-        let peer = self.peer(host);
-        peer.cluster = Some(OwnCluster { id, last_token: None });
-        peer.is_running = true;
-        peer.has_leader = true;
+        self.expect(host, Event::Recovered { is_member: false }, "Meet");
     }
 
     fn command(&mut self, host: char) {
@@ -148,25 +125,24 @@ impl Script {
     fn introduction(&self, host: char) -> Introduction {
         let Peer { machine, cluster, is_running, has_leader, .. } = &self.peers[&host];
         let stance = machine.stance();
-        let is_provisional = stance.may_give_way && cluster.is_some_and(|it| it.last_token.is_none());
         Introduction {
             node: node(host),
             member: member(host),
             secondary_hosts: Vec::new(),
             is_continuous: false,
+            is_only_member: false,
             timing: Timing::default(),
             discover: vec!["cluster-name=chat".to_owned()],
             expect: None,
             listed: stance.readiness.to_wire(),
             cluster: cluster.map(|it| KnownCluster {
                 id: it.id,
-                has_leader: *has_leader && !is_provisional,
+                has_leader: *has_leader,
                 tokens_above: it.last_token.or(Some(Token::floor_at(1_000))),
             }),
             standing: Some(Standing {
                 is_running: *is_running,
                 is_forming: stance.is_forming,
-                is_provisional,
                 ..Standing::default()
             }),
         }
@@ -183,14 +159,13 @@ impl Script {
             settling: self.settling,
             ..Round::default()
         };
-        let Peer { cluster, has_leader, is_commanded, seen_token, .. } = self.peers[&host];
+        let Peer { cluster, has_leader, is_commanded, .. } = self.peers[&host];
         let last_token = cluster.and_then(|it| it.last_token);
         let node = RunningNode {
             has_leader,
             is_leader: has_leader,
             has_commands: last_token.is_some(),
             last_token,
-            seen_token,
             voters: super::belonging::voters_abc(),
             members: Vec::new(),
         };
@@ -248,23 +223,12 @@ fn directory_that_has_waited_for_its_members_looks_once_more_before_it_votes() {
 
 #[test]
 fn lost_majority_follows_a_recovery_with_every_source_of_peers() {
-    for list in [ListKind::Complete, ListKind::Hints, ListKind::Fixed] {
+    for list in [ListKind::Complete, ListKind::Hints] {
         let mut script = Script::new(list);
         script.run('c', recovery(1, 20));
         script.peer('c').has_leader = false;
         for host in ['a', 'b'] {
-            if list == ListKind::Fixed {
-                script.add(host, Belonging::new(script.rules(), Contacts::default()), Some(old()));
-                script.expect(host, opened(host, None), "CheckDirectory");
-                let outdated = Some(StoredCluster { cluster: old(), members: Vec::new() });
-                script.expect(
-                    host,
-                    Event::Checked(CheckAnswers { outdated, ..CheckAnswers::default() }),
-                    "Meet",
-                );
-            } else {
-                script.restart(host, old());
-            }
+            script.restart(host, old());
         }
         script.meet('a', "bc", "waiting for a leader of the generation");
         script.peer('c').has_leader = true;
@@ -284,7 +248,7 @@ fn cluster_with_a_quorum_outlasts_a_rehearsal_also_in_a_long_election() {
     script.run('x', recovery(1, 20));
     script.meet('a', "x", "Conflict");
     script.meet('x', "a", "Conflict");
-    script.start('n', Founding::WithoutFounders);
+    script.start('n');
     script.meet('n', "ax", "rival generations");
 
     script.restart('a', old());
@@ -320,7 +284,7 @@ fn recovery_that_only_calls_or_has_smaller_tokens_or_a_rival_is_not_followed() {
 
 #[test]
 fn unused_recovery_is_refused_only_by_a_leader_of_the_earlier_generation() {
-    for list in [ListKind::Complete, ListKind::Hints, ListKind::Fixed] {
+    for list in [ListKind::Complete, ListKind::Hints] {
         let mut script = Script::new(list);
         script.run('a', old());
         script.start_recovered('x', recovery(1, 20));
@@ -356,42 +320,10 @@ fn advice_names_the_stray_agent_of_a_later_cluster() {
     let mut script = Script::new(ListKind::Hints);
     script.restart('x', granting(cluster(2), 20));
     script.restart('a', old());
-    script.start('n', Founding::WithoutFounders);
+    script.start('n');
     let advice = r#"stop "agent-x" at "x"; only if"#;
     script.meet('a', "x", advice);
     script.meet('n', "ax", advice);
-}
-
-#[test]
-fn provisional_cluster_gives_way_and_the_working_one_holds_it_back() {
-    let mut script = Script::new(ListKind::Hints);
-    script.run('b', old());
-    script.found('a', cluster(2));
-    script.meet('b', "a", "ttl_min: 5.5s");
-    script.peer('b').has_leader = false;
-    script.meet('a', "b", "Meet");
-    script.meet('b', "a", "Report");
-    script.peer('b').has_leader = true;
-    script.meet('a', "b", "give up: GaveWay");
-    assert!(!script.peer('a').machine.handle_first_grant());
-}
-
-#[test]
-fn larger_tokens_win_after_the_bootstrap_entry_or_if_a_founder_has_seen_them() {
-    let mut script = Script::new(ListKind::Hints);
-    script.run('b', old());
-    script.found('a', cluster(2));
-    assert!(script.peer('a').machine.handle_first_grant());
-    script.meet('a', "b", "Meet");
-    script.meet('b', "a", "Report");
-    script.peer('a').cluster = Some(granting(cluster(2), 20));
-    script.meet('b', "a", "give up: Replaced");
-
-    script.run('b', old());
-    script.found('a', cluster(3));
-    script.peer('a').seen_token = Some(Token::floor_at(20));
-    script.meet('a', "b", "Meet");
-    script.meet('b', "a", "give up: Replaced");
 }
 
 #[test]
@@ -399,7 +331,7 @@ fn one_of_several_agents_with_a_command_forms_the_cluster() {
     for list in [ListKind::Complete, ListKind::Hints] {
         let mut script = Script::new(list);
         for host in "abc".chars() {
-            script.start(host, Founding::WithoutFounders);
+            script.start(host);
             script.meet(host, "", "leasehold init");
             script.command(host);
         }
@@ -411,22 +343,7 @@ fn one_of_several_agents_with_a_command_forms_the_cluster() {
         script.meet('b', "ac", "another agent that forms");
         // An agent that has stepped back must announce itself again.
         script.meet('c', "", "another agent that forms");
-        script.expect('b', Event::Promised { is_of_founders: false }, "proceed");
+        script.expect('b', Event::Promised, "proceed");
         script.expect('a', Event::Formed(Formation::Promised(cluster(1))), "AnswerCommands(Some(Formed");
     }
-}
-
-#[test]
-fn founder_without_data_asks_the_others_in_turn_and_starts_over_if_none_answers() {
-    let mut script = Script::new(ListKind::Fixed);
-    let fixed_addresses = vec!["b".to_owned(), "c".to_owned()];
-    let rules = Rules { founding: Founding::AsFounder, is_durable: false, fixed_addresses, ..script.rules() };
-    script.add('a', Belonging::new(rules, Contacts::default()), None);
-    script.expect('a', Event::Opened { directory: None, stored: None }, "proceed");
-    script.expect('a', Event::Recovered(Commitment::None), "Agree");
-    let error = StartError::AlreadyBootstrapped { by: "b".to_owned(), cluster: cluster(1) };
-    script.expect('a', Event::NotAgreed { error, has_promised: false }, r#"Status("b")"#);
-    script.expect('a', Event::Status(Err("silent".to_owned())), r#"Status("c")"#);
-    script.expect('a', Event::Status(Err("silent".to_owned())), "a member of the existing cluster");
-    script.expect('a', Event::TimedOut, "give up: NoMemberFound");
 }

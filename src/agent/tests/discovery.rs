@@ -58,12 +58,11 @@ async fn member_with_only_ipv6_is_gone_when_many_answers_have_lacked_it() {
     let sources = Sources {
         names: vec![NAME.to_owned()],
         peers: Vec::new(),
-        founders: Vec::new(),
         join: Vec::new(),
         kind: AddressKind::HostAndPort,
     };
     let clock = Arc::new(ManualClock::at(Moment::ZERO));
-    let resolver = Resolver::new(Arc::new(Discovery::new(sources, None)), clock.clone());
+    let resolver = Resolver::new(Arc::new(Discovery::new(sources, None)), None, clock.clone());
     let dns = NameService(Mutex::new(vec![own.clone(), stays.clone(), leaves.clone()]));
     let members = [&stays, &leaves, &never_listed];
     let gone = async || Vec::from_iter(resolver.unlisted(&dns, &own, members, Certainty::ManyAnswers).await);

@@ -1,6 +1,6 @@
-//! Holds the planner to its rules for disks and zones, on every small cluster. The oracle tries all sets of voters.
+//! Holds the planner to its rules for zones, on every small cluster. The oracle tries all sets of voters.
 //!
-//! A member votes or not, has a disk or not, is up or dead, and is in one of three zones. Up to symmetry, the first member leads in the
+//! A member votes or not, is up or dead, and is in one of three zones. Up to symmetry, the first member leads in the
 //! first zone, the order of the others doesn't matter, and the second zone has no fewer members than the third.
 
 use std::{
@@ -9,13 +9,13 @@ use std::{
 };
 
 use crate::{
-    agent::membership::planner::{ClusterView, MemberKind, MemberView, MembershipChange, MembershipPolicy},
+    agent::membership::planner::{ClusterView, MemberView, MembershipChange, MembershipPolicy},
     types::{Moment, NodeId},
 };
 
 const ZONES: [&str; 3] = ["a", "b", "c"];
-/// The combinations of vote, storage, life and zone.
-const SORTS: usize = 2 * 2 * 2 * ZONES.len();
+/// The combinations of vote, life and zone.
+const SORTS: usize = 2 * 2 * ZONES.len();
 const NOW: Moment = Moment::from_nanos(10_000_000_000_000);
 
 /// One bit for each member.
@@ -39,7 +39,6 @@ fn indexes(set: Set) -> impl Iterator<Item = u32> {
 struct Cluster {
     members: Set,
     voters: Set,
-    disks: Set,
     up: Set,
     zones: [Set; 3],
     leader: u32,
@@ -50,8 +49,8 @@ impl Cluster {
     fn with_member(mut self, sort: usize) -> Self {
         let member = 1 << self.members.count_ones();
         self.members |= member;
-        self.zones[sort / 8] |= member;
-        for (bit, set) in [(1, &mut self.disks), (2, &mut self.voters), (4, &mut self.up)] {
+        self.zones[sort / 4] |= member;
+        for (bit, set) in [(1, &mut self.voters), (2, &mut self.up)] {
             if sort & bit == 0 {
                 *set |= member;
             }
@@ -60,8 +59,8 @@ impl Cluster {
     }
 
     fn shape(&self) -> Shape {
-        // Four bits count the members with the same storage, vote, life and leadership.
-        let sets = [self.disks, self.voters, self.up, 1 << self.leader];
+        // Four bits count the members with the same vote, life and leadership.
+        let sets = [self.voters, self.up, 1 << self.leader];
         let counter =
             |index: u32| 1_u64 << (4 * sets.iter().fold(0, |sort, set| 2 * sort + (set >> index & 1)));
         let mut zones = self.zones.map(|zone| indexes(zone & self.members).map(counter).sum());
@@ -73,10 +72,8 @@ impl Cluster {
         let is_in = |set: Set| set & 1 << index != 0;
         MemberView {
             is_voter: is_in(self.voters),
-            kind: if is_in(self.disks) { MemberKind::Durable } else { MemberKind::InMemory },
             zone: ZONES[self.zones.into_iter().take_while(|zone| !is_in(*zone)).count()].to_owned(),
             may_vote: true,
-            is_unlisted: false,
             caught_up: true,
             last_heard: if is_in(self.up) { NOW } else { Moment::ZERO },
             answers: is_in(self.up),
@@ -95,36 +92,28 @@ impl Cluster {
             voters_wanted: 0,
             reachable_within: Duration::from_secs(1),
             replace_after: Duration::from_secs(3),
-            has_fixed_list: false,
             dead_after: Duration::from_secs(30),
             forget_after: Duration::from_secs(300),
         };
         let members =
             BTreeMap::from_iter(indexes(self.members).map(|index| (node(index), self.member_view(index))));
-        let has_memory = self.members != self.disks;
-        question(&ClusterView {
-            policy: &policy,
-            now: NOW,
-            leader: node(self.leader),
-            members: &members,
-            has_memory,
-        })
+        question(&ClusterView { policy: &policy, now: NOW, leader: node(self.leader), members: &members })
     }
 
-    /// Whether these voters survive a power cut, and the loss of each zone. Larger is better.
-    fn goals(&self, voters: Set) -> (bool, bool) {
-        (is_majority(self.disks, voters), self.zones.iter().all(|zone| is_majority(!zone, voters)))
+    /// Whether these voters survive the loss of each zone.
+    fn is_spread(&self, voters: Set) -> bool {
+        self.zones.iter().all(|zone| is_majority(!zone, voters))
     }
 
     fn loses_spread(&self, voters: Set) -> bool {
-        self.goals(self.voters).1 && !self.goals(voters).1
+        self.is_spread(self.voters) && !self.is_spread(voters)
     }
 
-    /// The best that this many voters can reach, if only living learners get votes.
-    fn best_goals(&self, count: u32) -> Option<(bool, bool)> {
+    /// Whether this many voters can be spread, if only living learners get votes.
+    fn can_spread(&self, count: u32) -> bool {
         let eligible = self.voters | self.up & self.members;
         let is_choice = |set: &Set| set & !eligible == 0 && set.count_ones() == count;
-        (0..=eligible).filter(is_choice).map(|set| self.goals(set)).max()
+        (0..=eligible).filter(is_choice).any(|set| self.is_spread(set))
     }
 
     /// Checks the rules that hold for each change, and applies it.
@@ -142,21 +131,11 @@ impl Cluster {
         require(remove & voters == 0, "a removed member has no vote");
         require(is_majority(self.up, self.voters) && is_majority(self.up, voters), "both quorums are up");
 
-        if may_grow && demote == 0 && self.loses_spread(voters) {
-            require(self.goals(voters) > self.goals(self.voters), "growth crowds a zone only for the disks");
-        }
-
-        let is_exempt = may_grow && demote == 0 && self.disks.count_ones() < 3;
-        if is_majority(self.disks, self.voters) && !is_exempt {
-            require(is_majority(self.disks, voters), "the disks keep their majority");
-        }
-        if self.members != self.disks && self.disks.count_ones() <= 3 {
-            require(remove & self.disks == 0, "the last three disks stay members");
-        }
+        require(!(may_grow && demote == 0 && self.loses_spread(voters)), "growth crowds no zone");
 
         let leader =
             if demote & 1 << self.leader == 0 { self.leader } else { (voters & self.up).trailing_zeros() };
-        Self { members: self.members & !remove, disks: self.disks & !remove, voters, leader, ..*self }
+        Self { members: self.members & !remove, voters, leader, ..*self }
     }
 
     /// Follows the changes until they end, or reach a cluster that is `checked`.
@@ -171,7 +150,7 @@ impl Cluster {
             let next = self.after(&change, true);
             let has_too_many = self.voters.count_ones() as usize > self.voters_max;
             if self.voters & !next.voters & self.up != 0 && !(has_too_many && change.promote.is_empty()) {
-                let has_gain = self.best_goals(next.voters.count_ones()) > Some(self.goals(self.voters));
+                let has_gain = self.can_spread(next.voters.count_ones()) && !self.is_spread(self.voters);
                 assert!(has_gain, "a healthy voter is replaced in vain: {change:?} in {self:?}");
             }
             next.check_changes(checked, changes_left - 1);
@@ -186,44 +165,32 @@ impl Cluster {
             return;
         }
         let count = self.voters.count_ones();
-        let goals = self.goals(self.voters);
-        assert_eq!(Some(goals), self.best_goals(count), "the votes could sit better: {self:?}");
-
-        if count == 5 && self.members & !self.up == 0 && !goals.1 {
-            let is_better = |(on_disks, is_spread)| is_spread && on_disks >= goals.0;
-            assert!(!self.best_goals(3).is_some_and(is_better), "fewer votes would spread: {self:?}");
+        if !self.is_spread(self.voters) {
+            assert!(!self.can_spread(count), "the votes could sit better: {self:?}");
+            let are_all_up = self.members & !self.up == 0;
+            assert!(!(count == 5 && are_all_up && self.can_spread(3)), "fewer votes would spread: {self:?}");
         }
 
-        // Only the rule for disks leaves a living learner without the vote of a dead member, or without a free one that crowds no zone.
-        let is_forbidden =
-            |voters: Set| is_majority(self.disks, self.voters) && !is_majority(self.disks, voters);
+        // No living learner is left without the vote of a dead member, or without a free one that crowds no zone.
         let learners = self.members & self.up & !self.voters;
         for learner in indexes(learners) {
-            let with_learner = self.voters | 1 << learner;
-            for dead in indexes(self.voters & !self.up) {
-                assert!(is_forbidden(with_learner & !(1 << dead)), "a dead voter stays: {self:?}");
-            }
-            for grown in indexes(learners)
-                .map(|second| with_learner | 1 << second)
-                .filter(|it| !self.loses_spread(*it))
-            {
-                if grown.count_ones() % 2 == 1 && grown.count_ones() as usize <= self.voters_max {
-                    assert!(is_forbidden(grown) && self.disks.count_ones() >= 3, "too few voters: {self:?}");
-                }
+            assert_eq!(self.voters & !self.up, 0, "a dead voter stays: {self:?}");
+            for grown in indexes(learners).map(|second| self.voters | 1 << learner | 1 << second) {
+                let is_allowed =
+                    grown.count_ones() % 2 == 1 && grown.count_ones() as usize <= self.voters_max;
+                assert!(!is_allowed || self.loses_spread(grown), "too few voters: {self:?}");
             }
         }
     }
 
     fn check_stops(&self, view: &ClusterView<'_>) {
-        let mut changes = Vec::from_iter(view.add_successor(false));
+        let mut changes = Vec::from_iter(view.add_successor());
         for follower in indexes(self.voters & self.up).skip(1) {
-            if self.disks & 1 << follower != 0 {
-                changes.extend([1, 3].into_iter().filter_map(|min| view.stop_with_data(node(follower), min)));
-            } else {
-                let change = view.stop_in_memory(node(follower));
-                assert!(change.is_some(), "{follower} can't stop in {self:?}");
-                changes.extend(change);
-            }
+            changes.extend([1, 3].into_iter().filter_map(|min| view.stop_with_data(node(follower), min)));
+
+            let change = view.stop_in_memory(node(follower));
+            assert!(change.is_some(), "{follower} can't stop in {self:?}");
+            changes.extend(change);
         }
 
         for change in changes {
@@ -262,9 +229,6 @@ impl Cluster {
 /// If the planner breaks a rule.
 #[must_use]
 pub fn check_planner_on_every_cluster(members: usize) -> usize {
-    let mut checked = BTreeSet::new();
-    // The first two sorts are the living voters of the first zone.
-    (0..2)
-        .map(|leader| Cluster::default().with_member(leader).check_extensions(members - 1, 0, &mut checked))
-        .sum()
+    // The first sort is a living voter of the first zone.
+    Cluster::default().with_member(0).check_extensions(members - 1, 0, &mut BTreeSet::new())
 }

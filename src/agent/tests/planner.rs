@@ -1,6 +1,6 @@
 //! The planner on small drawn clusters, and on thousands of random ones.
 
-mod mixed_storage;
+mod zones;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,9 +10,7 @@ use std::{
 use proptest::prelude::*;
 
 use crate::{
-    agent::membership::planner::{
-        ChangeReason, ClusterView, MemberKind, MemberView, MembershipChange, MembershipPolicy,
-    },
+    agent::membership::planner::{ChangeReason, ClusterView, MemberView, MembershipChange, MembershipPolicy},
     types::{Moment, NodeId},
 };
 
@@ -22,7 +20,6 @@ pub(in crate::agent) const POLICY: MembershipPolicy = MembershipPolicy {
     voters_wanted: 0,
     reachable_within: Duration::from_secs(1),
     replace_after: Duration::from_secs(3),
-    has_fixed_list: false,
     dead_after: Duration::from_secs(30),
     forget_after: Duration::from_secs(300),
 };
@@ -42,10 +39,8 @@ fn nodes(ids: &[u64]) -> BTreeSet<NodeId> {
 fn silent(is_voter: bool, seconds: u64) -> MemberView {
     MemberView {
         is_voter,
-        kind: MemberKind::Durable,
         may_vote: true,
         zone: String::new(),
-        is_unlisted: false,
         caught_up: true,
         last_heard: NOW - Duration::from_secs(seconds),
         answers: seconds == 0,
@@ -73,8 +68,7 @@ fn members(drawn: &str) -> BTreeMap<NodeId, MemberView> {
 }
 
 fn view<'a>(members: &'a BTreeMap<NodeId, MemberView>, policy: &'a MembershipPolicy) -> ClusterView<'a> {
-    let has_memory = members.values().any(|member| member.kind != MemberKind::Durable);
-    ClusterView { policy, now: NOW, leader: node(1), members, has_memory }
+    ClusterView { policy, now: NOW, leader: node(1), members }
 }
 
 fn next_change_of(

@@ -10,7 +10,7 @@ use crate::{
     agent::forming::belonging::{
         Belonging, Rules,
         contacts::{Contacts, Hints},
-        protocol::{Commitment, Event, LeaderContact, Meeting, RollCall, RunningNode},
+        protocol::{Event, LeaderContact, Meeting, RollCall, RunningNode},
         round::{ListKind, Listing},
         round_calls::{Members, Situation},
         succession::OwnCluster,
@@ -82,15 +82,14 @@ impl Fleet {
             if number < members {
                 fleet.start(number, Event::Running(cluster(1)), Some(1));
             } else {
-                fleet.start(number, Event::Recovered(Commitment::None), None);
+                fleet.start(number, Event::Recovered { is_member: false }, None);
             }
         }
         fleet
     }
 
     fn start(&mut self, number: u64, event: Event, cluster: Option<u8>) {
-        let fixed_addresses = (0..VOTERS).map(host).collect();
-        let rules = Rules { list: self.list, fixed_addresses, voters_max: 5, ..Rules::default() };
+        let rules = Rules { list: self.list, voters_max: 5, ..Rules::default() };
         let mut machine = Belonging::new(rules, Contacts::new(self.list, AddressKind::HostAndPort));
         machine.handle(self.now, event);
         self.peers.insert(number, Peer { machine, cluster, is_joining: false, is_commanded: false });
@@ -107,8 +106,12 @@ impl Fleet {
             member: Member { agent: host(number), addr: host(number), ..Member::default() },
             secondary_hosts: Vec::new(),
             is_continuous: false,
+            is_only_member: false,
             timing: Timing::default(),
-            discover: vec!["cluster-name=shop".to_owned()],
+            discover: match self.list {
+                ListKind::Complete => vec!["app".to_owned(), "cluster-name=shop".to_owned()],
+                ListKind::Hints => vec!["cluster-name=shop".to_owned()],
+            },
             expect: if self.list == ListKind::Complete { Some(3) } else { None },
             listed: peer.machine.stance().readiness.to_wire(),
             cluster: peer.cluster.map(|age| KnownCluster {
@@ -126,7 +129,6 @@ impl Fleet {
         match self.list {
             ListKind::Complete => situation.listing.hosts = hosts(0..SIZE),
             ListKind::Hints => situation.hints = Some(Hints { addresses: hosts(0..SIZE), is_offline: false }),
-            ListKind::Fixed => {}
         }
 
         if number < self.members {
@@ -228,8 +230,8 @@ fn silence_does_not_enlarge_a_sample_and_each_host_gets_its_turn() {
 #[test]
 fn agent_waits_for_late_handshakes_instead_of_dialling_other_hosts() {
     for (list, start, expected) in [
-        (ListKind::Complete, Event::Recovered(Commitment::None), [5, 0, 0, 0, 0, 2]),
-        (ListKind::Hints, Event::Recovered(Commitment::None), [5, 0, 0, 0, 0, 2]),
+        (ListKind::Complete, Event::Recovered { is_member: false }, [5, 0, 0, 0, 0, 2]),
+        (ListKind::Hints, Event::Recovered { is_member: false }, [5, 0, 0, 0, 0, 2]),
         (ListKind::Complete, opened('a', None), [5, 0, 0, 0, 0, 5]),
     ] {
         let mut fleet = Fleet::new(list, 0);
@@ -369,7 +371,6 @@ fn election_is_no_reason_to_ask_with_any_list() {
     for (list, of_voter, of_learner) in [
         (ListKind::Complete, vec![0, 96, 97, 98, 99], vec![0, 48, 49]),
         (ListKind::Hints, vec![0, 96, 97, 98, 99], vec![0, 48, 49]),
-        (ListKind::Fixed, vec![0, 2], vec![0, 1, 2]),
     ] {
         let mut fleet = Fleet::new(list, SIZE);
         for leader in [Leader::Heard, Leader::JustLost] {
@@ -382,7 +383,7 @@ fn election_is_no_reason_to_ask_with_any_list() {
         fleet.leader = Leader::LongGone;
         assert_eq!(fleet.round(1).asked, of_voter);
         assert_eq!(fleet.round(50).asked, of_learner);
-        assert_eq!(fleet.round(50).asked.len(), if list == ListKind::Fixed { 3 } else { 1 });
+        assert_eq!(fleet.round(50).asked.len(), 1);
     }
 }
 
@@ -421,8 +422,6 @@ fn joiner_without_a_log_gives_up_at_once_only_if_its_whole_list_has_answered() {
         (ListKind::Complete, 0, 0, 0),
         (ListKind::Complete, 3, 0, 11),
         (ListKind::Complete, 0, 90, 11),
-        (ListKind::Fixed, 0, 0, 0),
-        (ListKind::Fixed, 1, 0, 11),
         (ListKind::Hints, 0, 0, 11),
     ] {
         let mut machine = running_machine(Rules { list, ..Rules::default() }, cluster(1));
@@ -446,6 +445,7 @@ fn member_sleeps_until_the_last_message_of_its_leader_is_too_old() {
             age,
             learner_delay: Duration::ZERO,
             leads_quorum: false,
+            are_voters_in_memory: true,
             has_commands: true,
         };
         let actions = machine.handle(heard + age, Event::LeaderContact(contact));

@@ -55,13 +55,8 @@ impl Backend for SimBackend {
         self.network.address_of(self.agent)
     }
 
-    fn open(
-        &self,
-        name: &AgentName,
-        new_node_id: NodeId,
-        renews_unused: bool,
-    ) -> Result<Storage, StorageError> {
-        if self.in_memory || renews_unused && self.disk.cluster().is_none() {
+    fn open(&self, name: &AgentName, new_node_id: NodeId) -> Result<Storage, StorageError> {
+        if self.in_memory || self.disk.cluster().is_none() {
             self.disk.wipe();
         }
         let (journal, recovered) = SimJournal::open(&self.disk)?;

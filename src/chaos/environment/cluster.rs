@@ -52,8 +52,6 @@ pub(crate) struct ClusterConfig {
     pub(crate) agents: usize,
     /// The number of spare agents, which can join later.
     pub(crate) spares: usize,
-    /// Whether the membership never changes.
-    pub(crate) fixed_membership: bool,
     /// Whether the agents have no data directories.
     pub(crate) in_memory: bool,
     /// How many agents form a cluster by discovery. `None`: the agents have a list of founders.
@@ -89,15 +87,13 @@ struct AgentSlot {
     /// Why its last start failed.
     error: Option<String>,
     starts: u32,
-    /// Whether it joins an existing cluster, instead of founding one.
+    /// Whether it has the list without an expected number, so that it founds no cluster.
     joins: bool,
     learner_only: bool,
     /// Whether it has no data directory, although the others have.
     in_memory: bool,
     /// The founders in its configuration. `None`: all.
     founders: Option<Vec<usize>>,
-    /// The founders that are missing according to its configuration.
-    missing_founders: Vec<usize>,
     /// The agent whose name it has. `None`: its own.
     name_of: Option<usize>,
     /// Whether it finds the others by DNS.
@@ -188,8 +184,7 @@ impl SimCluster {
             recorder: recorder.clone(),
             slots: RefCell::new(
                 (0..config.agents + config.spares)
-                    .map(|agent| AgentSlot {
-                        joins: agent >= config.agents,
+                    .map(|_| AgentSlot {
                         discovers: config.expect.is_some(),
                         expect: config.expect,
                         ..AgentSlot::default()
@@ -226,13 +221,6 @@ impl SimCluster {
         }
     }
 
-    /// Sets the founders that are missing according to the agent's configuration, from its next start on.
-    pub(crate) fn set_missing_founders(&self, agent: usize, missing: Vec<usize>) {
-        if let Some(slot) = self.0.slots.borrow_mut().get_mut(agent) {
-            slot.missing_founders = missing;
-        }
-    }
-
     /// Lets the agent discover the others, from its next start on.
     pub(crate) fn set_discovery(&self, agent: usize, expect: Option<usize>) {
         if let Some(slot) = self.0.slots.borrow_mut().get_mut(agent) {
@@ -254,9 +242,9 @@ impl SimCluster {
         }
     }
 
-    /// The maximum number of voters. `None` if the membership never changes.
-    pub(crate) fn voters_max(&self) -> Option<usize> {
-        (!self.0.config.fixed_membership).then_some(self.0.config.voters_max)
+    /// The maximum number of voters.
+    pub(crate) fn voters_max(&self) -> usize {
+        self.0.config.voters_max
     }
 
     /// The member whose data is on the agent's disk.
@@ -397,7 +385,7 @@ impl SimCluster {
                 self.0.without_data.borrow_mut().extend(disks[*agent].node());
                 disks[*agent].wipe();
                 if let Some(slot) = self.0.slots.borrow_mut().get_mut(*agent) {
-                    slot.joins = *joins || *agent >= self.founders();
+                    slot.joins = *joins;
                 }
             }
             NemesisOp::SwapAddresses(one, other) => {

@@ -14,6 +14,8 @@ use crate::chaos::executor::{Probability, Rng, RngStream};
 pub(super) const DNS_NAME: &str = "agents:7101";
 /// The name of the agents of a second fleet. The first name doesn't list them.
 pub(super) const SECOND_DNS_NAME: &str = "others:7101";
+/// A name that lists exactly the agents of the first fleet that have a process and may vote, at once and without faults.
+pub(super) const RUNNING_NAME: &str = "running:7101";
 /// The time that an answer takes.
 const ANSWER_TIME: (Duration, Duration) = (Duration::from_micros(100), Duration::from_millis(5));
 /// A query that fails takes up to this long.
@@ -42,6 +44,7 @@ struct Record {
     agent: usize,
     address: String,
     disk: SimDisk,
+    may_vote: bool,
     from: Duration,
     until: Option<Duration>,
 }
@@ -88,8 +91,23 @@ impl Dns {
     }
 
     /// The process of an agent was started.
-    pub(super) fn add(&mut self, agent: usize, address: String, disk: SimDisk, now: Duration) {
-        self.records.push(Record { name: self.name_of(agent), agent, address, disk, from: now, until: None });
+    pub(super) fn add(
+        &mut self,
+        agent: usize,
+        address: String,
+        disk: SimDisk,
+        may_vote: bool,
+        now: Duration,
+    ) {
+        self.records.push(Record {
+            name: self.name_of(agent),
+            agent,
+            address,
+            disk,
+            may_vote,
+            from: now,
+            until: None,
+        });
     }
 
     /// The process of an agent has ended.
@@ -97,6 +115,15 @@ impl Dns {
         if let Some(record) = self.records.iter_mut().rfind(|record| record.agent == agent) {
             record.until.get_or_insert(now);
         }
+    }
+
+    /// The answer for [`RUNNING_NAME`].
+    pub(super) fn running(&self) -> Vec<String> {
+        let running = self
+            .records
+            .iter()
+            .filter(|record| record.name == DNS_NAME && record.may_vote && record.until.is_none());
+        running.map(|record| record.address.clone()).collect()
     }
 
     /// How long the next query takes, and whether it fails.

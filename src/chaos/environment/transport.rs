@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 
 use super::{
     connection::{Reply, SimConnection},
-    dns::{DNS_NAME, SECOND_DNS_NAME},
+    dns::{DNS_NAME, RUNNING_NAME, SECOND_DNS_NAME},
     middleboxes::BALANCER,
     network::{Endpoint, Shared, lock},
 };
@@ -283,6 +283,9 @@ impl Transport for SimTransport {
     }
 
     async fn resolve(&self, address: &str) -> io::Result<Vec<String>> {
+        if address == RUNNING_NAME {
+            return Ok(lock(&self.shared.dns).running());
+        }
         if ![DNS_NAME, SECOND_DNS_NAME].contains(&address) {
             return Ok(vec![address.to_owned()]);
         }

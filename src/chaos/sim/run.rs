@@ -78,10 +78,10 @@ impl SimBuilder {
         F: FnOnce(Sim) -> Fut,
         Fut: Future<Output = T>,
     {
-        let faults = self.fault_plan();
         let Self {
             seed,
-            mut cluster,
+            cluster,
+            faults,
             scheduling,
             nemesis_ops,
             starts_agents,
@@ -90,9 +90,6 @@ impl SimBuilder {
             bug,
             ..
         } = self;
-        if cluster.fixed_membership {
-            cluster.spares = 0;
-        }
         let has_hints = cluster.has_hints;
         let _bug = injected_bug::inject(bug);
         let executor = Executor::new(seed, scheduling);
@@ -100,8 +97,8 @@ impl SimBuilder {
         let trap = TokioTrap::if_in_runtime().map(Rc::new);
         let _trap = trap.as_deref().map(TokioTrap::enter);
         let tracer = Tracer::new(executor.clocks());
-        let voters_max = (!cluster.fixed_membership).then_some(cluster.voters_max);
-        let recorder = Recorder::new(&tracer, cluster.agents + cluster.spares, cluster.agents, voters_max);
+        let recorder =
+            Recorder::new(&tracer, cluster.agents + cluster.spares, cluster.agents, Some(cluster.voters_max));
         let sim = Sim {
             shared: Rc::new(Shared {
                 cluster: SimCluster::new(seed, &executor, (&tracer, &recorder), cluster),

@@ -374,6 +374,7 @@ fn encoding_of_responses_matches_golden_files() {
             timing: Timing::wan(),
             secondary_hosts: vec!["[fd00::1]:7100".to_owned()],
             is_continuous: true,
+            is_only_member: true,
             discover: vec!["app:7100".to_owned()],
             expect: Some(3),
             standing: None,

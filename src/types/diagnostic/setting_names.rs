@@ -4,10 +4,9 @@
 //! package choose their own names where a message leaves them.
 
 /// The methods whose flag, variable and Python argument have the same name.
-const REGULAR: [&str; 20] = [
+const REGULAR: [&str; 19] = [
     "advertise",
     "cluster_name",
-    "danger_fixed_membership",
     "danger_holders_gone",
     "danger_plaintext",
     "data_dir",
@@ -28,13 +27,12 @@ const REGULAR: [&str; 20] = [
 ];
 
 /// The others: method, flag, variable, Python argument. Where one of them doesn't exist, it is the nearest thing.
-const IRREGULAR: [[&str; 4]; 12] = [
+const IRREGULAR: [[&str; 4]; 11] = [
     ["accept_repeats", "--accept-repeats", "--accept-repeats", "accept_repeats=True"],
     ["retry_failed", "--retry-failed", "--retry-failed", "retry_failed=True"],
     ["agents", "--connect", "LEASEHOLD_CONNECT", "agents="],
     ["founders", "--founder", "LEASEHOLD_FOUNDER", "founders="],
     ["from_ticket", "LEASEHOLD_TICKET or --ticket-file", "LEASEHOLD_TICKET", "ticket= or ticket_file="],
-    ["missing_founders", "--missing-founder", "LEASEHOLD_MISSING_FOUNDER", "missing_founders="],
     ["permissions", "--permissions", "LEASEHOLD_PERMISSIONS", "--permissions of `leasehold agent`"],
     ["quotas", "--quota", "LEASEHOLD_QUOTA", "LEASEHOLD_QUOTA with from_env()"],
     ["secret", "LEASEHOLD_SECRET or --secret-file", "LEASEHOLD_SECRET", "secret= or secret_file="],

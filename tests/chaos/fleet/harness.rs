@@ -334,6 +334,23 @@ impl Fleet {
         self.within(limit, what, polls).await;
     }
 
+    /// Waits until each of these agents gives this as the reason why it waits, has not started, or has stopped.
+    pub(super) async fn all_say(&self, agents: &[usize], words: &str) {
+        let reason = |agent: usize| {
+            let handle = || self.handle(agent);
+            self.start_error(agent).or_else(|| handle()?.waiting_for()).or_else(|| handle()?.status().stopped)
+        };
+        let all_do = || agents.iter().all(|agent| reason(*agent).is_some_and(|it| it.contains(words)));
+        self.until(30 * S, &format!("{agents:?} say {words:?}"), all_do).await;
+    }
+
+    /// Starts replicas with this list of founders, and ends their present processes.
+    pub(super) fn start_with_list(&self, agents: &[usize], list: &[usize]) {
+        self.tell(format!("{agents:?} get the list {list:?}"));
+        agents.iter().for_each(|agent| self.set_founders(*agent, list.iter().copied()));
+        self.start(agents.iter().copied());
+    }
+
     /// A client that outlives all agents.
     pub(super) async fn connect(&self, machine: usize) -> Client {
         let builder = self.client(machine, &format!("client-{machine}"));

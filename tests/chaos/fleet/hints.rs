@@ -155,23 +155,6 @@ fn second_init_in_a_partition_gives_two_holders_until_the_clusters_meet() {
 }
 
 #[test]
-fn peer_does_not_go_on_without_the_founders_in_memory() {
-    tell(Storage::Memory, async |fleet| {
-        (0..4).for_each(|agent| fleet.set_founders(agent, 0..3));
-        fleet.start(0..4);
-        let cluster = fleet.settled().await;
-        fleet.stop(0..3);
-        fleet.stopped().await;
-
-        fleet.partition(&[0, 1, 2], &[3]);
-        fleet.start(0..3);
-        orders(fleet, 0).await;
-        fleet.apply(NemesisOp::HealAll);
-        assert_ne!(fleet.settled().await, cluster);
-    });
-}
-
-#[test]
 fn directories_of_a_replaced_cluster_give_two_holders_until_the_clusters_meet() {
     tell(Storage::Disks, async |fleet| {
         fleet.observer(|observer| observer.allows_two_clusters = true);

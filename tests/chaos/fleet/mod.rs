@@ -10,6 +10,7 @@
 //! | `observer.rs` | checks every grant against the leases of all clusters |
 //! | `forming.rs` | when a cluster forms, and when it must not |
 //! | `one_cluster.rs` | no restart and no ordinary command gives a second cluster |
+//! | `edited_lists.rs` | the same while an operator edits the lists at random; growth, and the replacement of a machine |
 //! | `scaling.rs` | growing and shrinking, in memory and with data directories |
 //! | `crowd.rs` | a large fleet in which each agent holds a lease |
 //! | `many_peers.rs` | the calls of 30 and of 200 agents |
@@ -17,7 +18,7 @@
 //! | `small_sizes.rs` | one to five replicas after stops and crashes |
 //! | `sleeping_peers.rs` | peers that sleep and wake with new addresses, or are only slow |
 //! | `votes_at_stops.rs` | the votes of peers with data directories that stop in order |
-//! | `mixed_storage.rs` | the votes of data directories beside agents in memory |
+//! | `mixed_storage.rs` | agents with the other kind of storage than the voters |
 //! | `zones.rs` | the votes spread over zones; the planner on every small cluster |
 //! | `name_services.rs` | capped DNS answers, and addresses that have gone to another fleet |
 //! | `returning.rs` | agents with data directories that stop and return at once, or return without their data |
@@ -26,7 +27,6 @@
 //! | `all_modes/` | the randomized simulation of every source of peers, storage and history |
 //! | `short_histories/` | every short sequence of stops, crashes, returns and partitions |
 //! | `unlisted.rs` | members that a list lacks, and the way back without a list |
-//! | `absent_disks.rs` | agents in memory whose durable voters have left DNS |
 //! | `rollouts.rs` | the readiness of replicas during the bootstrap wait |
 //! | `quiet_logs.rs` | healthy starts and stops warn of nothing |
 //! | `hints.rs` | peers that have only hints |
@@ -35,10 +35,10 @@ use leasehold::chaos::InjectedBug;
 
 use self::harness::{Setup, Storage};
 
-mod absent_disks;
 mod all_modes;
 mod busy_leader;
 mod crowd;
+mod edited_lists;
 mod forming;
 mod harness;
 mod hints;
@@ -61,7 +61,7 @@ mod wrong_clocks;
 mod zones;
 
 /// The bugs that have a story here.
-pub(crate) const BUGS: [InjectedBug; 17] = [
+pub(crate) const BUGS: [InjectedBug; 16] = [
     InjectedBug::FormsAfterTimeout,
     InjectedBug::FormsWithoutListedAgent,
     InjectedBug::FleetSkipsWait,
@@ -73,12 +73,11 @@ pub(crate) const BUGS: [InjectedBug; 17] = [
     InjectedBug::FormsWithoutEvidence,
     InjectedBug::JoinsStranger,
     InjectedBug::HintsCountAsComplete,
-    InjectedBug::FounderLosesVote,
-    InjectedBug::StopsMoveMajorityToMemory,
-    InjectedBug::JoinersOutvoteFounders,
+    InjectedBug::UnlistedAgentsVote,
     InjectedBug::InitIgnoresSilence,
-    InjectedBug::NewClusterNeverGivesWay,
-    InjectedBug::ReopensWithOldTokens,
+    InjectedBug::TrialReplacesCluster,
+    InjectedBug::OnlyMemberIgnoresSilence,
+    InjectedBug::StorageMixes,
 ];
 
 /// Runs the story that finds this bug, with or without the bug.
@@ -102,14 +101,11 @@ pub(crate) fn run_story_of(seed: u64, bug: InjectedBug, is_injected: bool) -> Re
         InjectedBug::FormsWithoutEvidence => memory.run(small_sizes::hide_the_only_voter),
         InjectedBug::JoinsStranger => memory.run(name_services::meet_strangers),
         InjectedBug::HintsCountAsComplete => memory.run_with_hints(hints::split_in_halves),
-        InjectedBug::FounderLosesVote => disks.run(mixed_storage::cut_off_a_founder_in_memory),
-        InjectedBug::StopsMoveMajorityToMemory => short_histories::servers_stop_in_order(seed).run(disks.bug),
-        InjectedBug::JoinersOutvoteFounders => {
-            memory.run(async |fleet| one_cluster::founders_restart_behind_a_cut(fleet, 1).await)
-        }
+        InjectedBug::UnlistedAgentsVote => memory.run(one_cluster::first_agent_keeps_its_short_list),
         InjectedBug::InitIgnoresSilence => memory.run(one_cluster::init_beside_silent_agents),
-        InjectedBug::NewClusterNeverGivesWay => disks.run(one_cluster::founder_returns_with_a_new_disk),
-        InjectedBug::ReopensWithOldTokens => disks.run(one_cluster::disks_return_after_a_cluster_in_memory),
+        InjectedBug::TrialReplacesCluster => disks.run(one_cluster::plug_in_a_running_trial),
+        InjectedBug::OnlyMemberIgnoresSilence => disks.run(one_cluster::start_the_directory_of_a_trial),
+        InjectedBug::StorageMixes => disks.run(mixed_storage::add_agents_of_the_other_kind),
         _ => unreachable!("{bug:?} has no story"),
     }
 }
@@ -122,19 +118,18 @@ fn bugs_of_a_fleet_are_found() {
         let expected = match bug {
             InjectedBug::FormsAfterTimeout
             | InjectedBug::FormsWithoutListedAgent
-            | InjectedBug::FormsWithoutEvidence
-            | InjectedBug::ReopensWithOldTokens => "two clusters",
-            InjectedBug::JoinersOutvoteFounders
+            | InjectedBug::FormsWithoutEvidence => "two clusters",
+            InjectedBug::UnlistedAgentsVote
             | InjectedBug::InitIgnoresSilence
-            | InjectedBug::NewClusterNeverGivesWay => "L12",
+            | InjectedBug::OnlyMemberIgnoresSilence => "L12",
+            InjectedBug::TrialReplacesCluster => "the trial stops",
+            InjectedBug::StorageMixes => "learner_only",
             InjectedBug::ForgetsAfterOneAnswer | InjectedBug::HintsCountAsComplete => {
                 "has forgotten its cluster"
             }
             InjectedBug::StopsWithoutLeaving => "survivors lost leases",
             InjectedBug::JoinsStranger => "has joined the strangers",
             InjectedBug::OlderClusterGoesOn => "the older cluster gives up",
-            InjectedBug::FounderLosesVote => "the voters have changed",
-            InjectedBug::StopsMoveMajorityToMemory => "all agents get leases",
             _ => "two holders",
         };
         let report = run_story_of(0, bug, true).err().unwrap_or_default();

@@ -42,14 +42,21 @@ fn holder_that_is_cut_off_has_stopped_when_a_fleet_without_its_data_grants() {
     tell(Storage::Disks, lose_all_data);
 }
 
-/// Starts three founders with data directories, and the default wait of a new cluster.
+/// Starts three agents with data directories, no limit for ttls, and the default wait of a new cluster.
 async fn found(fleet: &Fleet) {
     for machine in [0, 1, 2, 3, CLIENT, OTHER_CLIENT] {
-        fleet.set_founders(machine, 0..3);
+        fleet.set_discovery(machine, None);
         fleet.configure(machine, move |builder| builder.learner_only(machine == 3));
     }
     fleet.start(0..3);
+    init_when_possible(fleet).await;
     fleet.settled().await;
+}
+
+async fn init_when_possible(fleet: &Fleet) {
+    while super::hints::init(fleet, 0).await.is_err() {
+        fleet.sleep(S).await;
+    }
 }
 
 /// The founders lose their disks. The new cluster can meet the witness, which has a long lease, but not the other holder.
@@ -61,6 +68,7 @@ async fn replace_the_founders(fleet: &Fleet, witness: &ClusterHandle) {
     fleet.apply(NemesisOp::Isolate(OTHER_CLIENT));
     fleet.wipe(0..3);
     (0..3).for_each(|agent| fleet.apply(NemesisOp::Restart(agent)));
+    init_when_possible(fleet).await;
     let grant = async { fleet.ready(0).await.acquire("orders.db").await.unwrap() };
     let new = fleet.within(LONG_TTL + 20 * S, "the new cluster grants", grant).await;
     assert!(old.check().is_err(), "two holders of orders.db");
@@ -87,6 +95,7 @@ fn founder_whose_clock_is_ahead_does_not_take_its_new_cluster_for_an_old_one() {
         fleet.wipe(0..3);
         fleet.apply(NemesisOp::WallClock { agent: 0, wrong_ms: 7_200_000 });
         (0..3).for_each(|agent| fleet.apply(NemesisOp::Restart(agent)));
+        init_when_possible(fleet).await;
         let leader = fleet.ready(0).await;
         assert_eq!(leader.status().role, MemberRole::Leader);
         fleet.apply(NemesisOp::Rejoin(CLIENT));

@@ -1,6 +1,6 @@
 //! Rule L12: no restart and no ordinary command gives a second cluster.
 
-use leasehold::chaos::NemesisOp;
+use leasehold::{chaos::NemesisOp, members::ClusterId};
 
 use super::{
     harness::{Fleet, Storage, TTL_MAX, tell},
@@ -8,100 +8,128 @@ use super::{
 };
 use crate::S;
 
-/// Starts agents, of which the first ones are the founders.
-async fn found(fleet: &Fleet, founders: usize, agents: usize) -> leasehold::members::ClusterId {
-    (0..agents).for_each(|agent| fleet.set_founders(agent, 0..founders));
-    fleet.start(0..agents);
-    let cluster = fleet.settled().await;
+const ALL: [usize; 3] = [0, 1, 2];
 
-    // The joiners have all the votes that they will get.
-    fleet.sleep(8 * S).await;
+async fn start_three(fleet: &Fleet) -> ClusterId {
+    fleet.start_with_list(&ALL, &ALL);
+    let cluster = fleet.settled().await;
+    fleet.sleep(2 * S).await;
     cluster
 }
 
-pub(super) async fn founders_restart_behind_a_cut(fleet: &Fleet, founders: usize) {
-    let agents = 2 * founders + 1;
-    let cluster = found(fleet, founders, agents).await;
+/// Gives the agent time to form a cluster out of reach of the others, and to grant.
+pub(super) async fn restart_without_data_behind_a_cut(fleet: &Fleet, agent: usize) {
+    fleet.wipe([agent]);
+    fleet.apply(NemesisOp::Isolate(agent));
+    fleet.start([agent]);
+    fleet.sleep(2 * TTL_MAX).await;
+    fleet.apply(NemesisOp::HealAll);
+}
 
-    fleet.partition(&Vec::from_iter(0..founders), &Vec::from_iter(founders..agents));
-    fleet.start(0..founders);
-    let _ = fleet.ready(0).await;
-    fleet.sleep(TTL_MAX).await;
+/// Replaces the agent's machine, and lets the new one form a cluster on the bench. It grants nothing there, and stays cut off.
+pub(super) async fn try_alone(fleet: &Fleet, agent: usize) {
+    fleet.wipe([agent]);
+    fleet.apply(NemesisOp::Isolate(agent));
+    fleet.set_founders(agent, [agent]);
+    fleet.apply(NemesisOp::Restart(agent));
+    let _ = fleet.ready(agent).await;
+}
+
+pub(super) async fn first_agent_keeps_its_short_list(fleet: &Fleet) {
+    fleet.start_with_list(&[0], &[0]);
+    fleet.settled().await;
+    fleet.start_with_list(&[1, 2], &ALL);
+    fleet.sleep(8 * S).await;
+
+    restart_without_data_behind_a_cut(fleet, 0).await;
+    fleet.all_say(&[1, 2], "its list (agent-0:7101) lacks").await;
+}
+
+#[test]
+fn agents_that_a_list_lacks_get_no_votes() {
+    tell(Storage::Memory, first_agent_keeps_its_short_list);
+}
+
+#[test]
+fn voter_with_a_list_that_lacks_the_others_waits_and_blocks_nobody() {
+    tell(Storage::Disks, async |fleet| {
+        let cluster = start_three(fleet).await;
+        fleet.start_with_list(&[0], &[0]);
+        fleet.all_say(&[0], "the list of this agent lacks it").await;
+
+        ALL.into_iter().for_each(|agent| fleet.apply(NemesisOp::PowerLoss(agent)));
+        fleet.start(ALL);
+        let restarted = fleet.within(10 * S, "the quorum reopens", fleet.ready(1)).await;
+        assert_eq!(restarted.status().cluster, cluster);
+        fleet.all_say(&[0], "the list of this agent lacks it").await;
+    });
+}
+
+#[test]
+fn stored_voters_must_be_listed_although_they_are_meant_to_be_learners() {
+    tell(Storage::Disks, async |fleet| {
+        start_three(fleet).await;
+        for agent in [1, 2] {
+            fleet.configure(agent, |builder| builder.ttl_max(TTL_MAX).learner_only(true));
+        }
+        fleet.start_with_list(&ALL, &[0]);
+        fleet.all_say(&[1, 2], "has a vote, and its list lacks its address").await;
+    });
+}
+
+#[test]
+fn newcomer_asks_the_members_outside_its_list() {
+    tell(Storage::Memory, async |fleet| {
+        let cluster = start_three(fleet).await;
+        fleet.start_with_list(&[2], &[0, 2]);
+        fleet.all_say(&[2], "agent-1 may vote").await;
+
+        fleet.start_with_list(&[2], &ALL);
+        assert_eq!(fleet.settled().await, cluster);
+    });
+}
+
+pub(super) async fn plug_in_a_running_trial(fleet: &Fleet) {
+    let cluster = start_three(fleet).await;
+    try_alone(fleet, 2).await;
+    fleet.apply(NemesisOp::HealAll);
+    let has_stopped = || fleet.handle(2).is_some_and(|agent| agent.status().stopped.is_some());
+    fleet.until(10 * S, "the trial stops", has_stopped).await;
+    fleet.all_say(&[2], "from a shorter list").await;
+
+    fleet.wipe([2]);
+    fleet.start_with_list(&[2], &ALL);
+    assert_eq!(fleet.settled().await, cluster);
+    fleet.assert_leases_kept(&[0, 1]);
+}
+
+#[test]
+fn trial_stops_when_the_working_cluster_calls() {
+    tell(Storage::Disks, plug_in_a_running_trial);
+    tell(Storage::Memory, plug_in_a_running_trial);
+}
+
+pub(super) async fn start_the_directory_of_a_trial(fleet: &Fleet) {
+    let cluster = start_three(fleet).await;
+    try_alone(fleet, 2).await;
+    fleet.start_with_list(&[2], &ALL);
+    fleet.sleep(2 * TTL_MAX).await;
+    fleet.all_say(&[2], "the only member of its cluster, and waits").await;
 
     fleet.apply(NemesisOp::HealAll);
-    assert_ne!(fleet.settled().await, cluster);
+    fleet.all_say(&[2], "start it with an empty data directory").await;
+    fleet.assert_leases_kept(&[0, 1]);
+
+    // Nor does it win when no cluster has a leader yet.
+    ALL.into_iter().for_each(|agent| fleet.apply(NemesisOp::PowerLoss(agent)));
+    fleet.start(ALL);
+    fleet.all_say(&[2], "of which it is the only member").await;
+    assert_eq!(fleet.ready(0).await.status().cluster, cluster);
 }
 
 #[test]
-fn joiners_follow_founders_in_memory_to_their_next_cluster() {
-    for founders in [1, 2] {
-        tell(Storage::Memory, async |fleet| founders_restart_behind_a_cut(fleet, founders).await);
-    }
-}
-
-#[test]
-fn durable_joiners_follow_a_founder_in_memory_to_its_next_cluster() {
-    tell(Storage::Disks, async |fleet| {
-        fleet.keep_in_memory(0);
-        founders_restart_behind_a_cut(fleet, 1).await;
-    });
-}
-
-#[test]
-fn only_founder_in_memory_is_the_only_voter_and_does_not_leave() {
-    tell(Storage::Memory, async |fleet| {
-        found(fleet, 1, 3).await;
-        assert_eq!(fleet.voters(1), [0]);
-
-        let leaving = fleet.ready(0).await.leave().await.unwrap_err().to_string();
-        assert!(leaving.contains("founder"), "{leaving}");
-        assert_eq!(fleet.voters(1), [0]);
-    });
-}
-
-pub(super) async fn founder_returns_with_a_new_disk(fleet: &Fleet) {
-    let cluster = found(fleet, 1, 3).await;
-    assert_eq!(fleet.voters(1), [0, 1, 2]);
-
-    fleet.wipe([0]);
-    fleet.start([0]);
-    assert_eq!(fleet.settled().await, cluster);
-    fleet.assert_leases_kept(&[1, 2]);
-}
-
-#[test]
-fn new_cluster_of_a_founder_gives_way_to_the_working_one() {
-    tell(Storage::Disks, founder_returns_with_a_new_disk);
-}
-
-#[test]
-fn two_founders_with_new_disks_both_give_way() {
-    tell(Storage::Disks, async |fleet| {
-        let cluster = found(fleet, 2, 5).await;
-        fleet.wipe(0..2);
-        fleet.partition(&[0, 1], &[2, 3, 4]);
-        fleet.start(0..2);
-        let waits =
-            |agent| fleet.handle(agent)?.waiting_for().filter(|it| it.contains("a new cluster waits"));
-        fleet.until(10 * S, "the founders form a cluster", || waits(0).is_some()).await;
-
-        fleet.apply(NemesisOp::HealAll);
-        assert_eq!(fleet.settled().await, cluster);
-    });
-}
-
-#[test]
-fn founder_that_was_removed_meanwhile_gives_way_too() {
-    tell(Storage::Disks, async |fleet| {
-        let cluster = found(fleet, 1, 4).await;
-        fleet.wipe([0]);
-        let members = || fleet.agent(1).unwrap().status().members.len();
-        fleet.until(30 * S, "the founder is removed", || members() == 3).await;
-
-        fleet.sleep(fleet.random_duration(S, 6 * S)).await;
-        fleet.start([0]);
-        assert_eq!(fleet.settled().await, cluster);
-    });
+fn directory_of_a_trial_neither_grants_nor_replaces_the_cluster() {
+    tell(Storage::Disks, start_the_directory_of_a_trial);
 }
 
 pub(super) async fn init_beside_silent_agents(fleet: &Fleet) {
@@ -124,52 +152,6 @@ pub(super) async fn init_beside_silent_agents(fleet: &Fleet) {
 #[test]
 fn init_forms_no_cluster_while_a_listed_agent_is_silent() {
     tell(Storage::Memory, init_beside_silent_agents);
-}
-
-#[test]
-fn only_member_waits_for_the_silent_founders_in_its_settings() {
-    tell(Storage::Disks, async |fleet| {
-        fleet.set_founders(3, [3]);
-        fleet.start([3]);
-        fleet.settled().await;
-        fleet.apply(NemesisOp::Crash(3));
-
-        fleet.set_founders(3, 0..3);
-        fleet.start([3]);
-        fleet.sleep(20 * S).await;
-        let wait = fleet.handle(3).unwrap().waiting_for().unwrap();
-        assert!(wait.contains("only member") && wait.contains("agent-0"), "{wait}");
-    });
-}
-
-/// DNS drops each agent that has ended. So the agents in memory know nothing of the others.
-pub(super) async fn disks_return_after_a_cluster_in_memory(fleet: &Fleet) {
-    (3..6).for_each(|agent| fleet.keep_in_memory(agent));
-    for agent in 0..6 {
-        fleet.configure(agent, |builder| builder.ttl_max(TTL_MAX).voters_max(3));
-    }
-    fleet.start(0..3);
-    fleet.settled().await;
-
-    // This directory knows of no member in memory, so it must not vouch that there were none.
-    fleet.apply(NemesisOp::Crash(2));
-    fleet.sleep(2 * S).await;
-    fleet.start(3..6);
-    let cluster = fleet.settled().await;
-    fleet.sleep(S).await;
-
-    (0..6).for_each(|agent| fleet.apply(NemesisOp::PowerLoss(agent)));
-    fleet.start(3..6);
-    assert_ne!(fleet.settled().await, cluster);
-
-    (3..6).for_each(|agent| fleet.apply(NemesisOp::PowerLoss(agent)));
-    fleet.start(0..3);
-    assert_eq!(fleet.settled().await, cluster);
-}
-
-#[test]
-fn tokens_never_go_back_when_durable_agents_return() {
-    tell(Storage::Disks, disks_return_after_a_cluster_in_memory);
 }
 
 #[test]

@@ -2,8 +2,11 @@
 
 use leasehold::chaos::{DnsConditions, NemesisOp};
 
-use super::harness::{Fleet, Storage, TTL_MAX, tell};
-use crate::{S, seeds::variants};
+use super::{
+    harness::{Fleet, Storage, TTL_MAX, tell},
+    hints::init,
+};
+use crate::S;
 
 /// Gives the agent a list of addresses in place of the DNS name.
 fn give_list(fleet: &Fleet, agent: usize, listed: &[usize]) {
@@ -24,8 +27,11 @@ fn hide(fleet: &Fleet, hidden: &[usize]) {
 #[test]
 fn peer_that_is_cut_off_keeps_the_voters_that_its_list_never_had() {
     tell(Storage::Memory, async |fleet| {
+        // Only lists without an expected number may lack voters.
+        (0..5).for_each(|agent| fleet.set_discovery(agent, None));
         (0..3).for_each(|agent| give_list(fleet, agent, &[0, 1, 2]));
         fleet.start(0..3);
+        init(fleet, 0).await.unwrap();
         let cluster = fleet.settled().await;
         for (new, old) in [(3, 1), (4, 2)] {
             give_list(fleet, new, &[0, new]);
@@ -85,43 +91,31 @@ fn restarted_agent_returns_through_the_leader_that_calls_it() {
 }
 
 #[test]
-fn restarted_founder_returns_through_the_leader_when_the_other_founders_have_left() {
-    tell(Storage::Disks, async |fleet| {
-        (0..5).for_each(|agent| fleet.set_founders(agent, 0..3));
-        fleet.start(0..5);
-        let cluster = fleet.settled().await;
-        for founder in [1, 2] {
-            fleet.ready(founder).await.leave().await.unwrap();
-            fleet.apply(NemesisOp::Crash(founder));
+fn two_clusters_whose_lists_lack_each_other_go_on_and_warn() {
+    tell(Storage::Memory, async |fleet| {
+        fleet.observer(|observer| observer.allows_two_clusters = true);
+        for agent in 0..6 {
+            let first = agent / 3 * 3;
+            give_list_and_name(fleet, agent, &[first, first + 1, first + 2]);
         }
-        fleet.until(10 * S, "the later agents vote", || fleet.voters(0) == [0, 3, 4]).await;
+        fleet.start(0..3);
+        let older = fleet.settled().await;
+        fleet.start(3..6);
+        let newer = fleet.ready(3).await.status().cluster;
 
-        fleet.wipe([0]);
+        give_list_and_name(fleet, 0, &[0, 1, 2, 3]);
+        fleet.partition(&[0, 1, 2], &[3, 4, 5]);
         fleet.start([0]);
-        assert_eq!(fleet.settled_within(15 * S).await, cluster);
-    });
-}
+        let _member = fleet.ready(0).await;
+        fleet.apply(NemesisOp::HealAll);
+        fleet.sleep(20 * S).await;
 
-#[test]
-fn two_clusters_meet_if_one_has_a_single_address_of_the_other() {
-    // The older cluster has that address, or the newer one.
-    for (knowing, known) in variants([(0, 3), (3, 0)]) {
-        tell(Storage::Memory, async |fleet| {
-            fleet.observer(|observer| observer.allows_two_clusters = true);
-            for agent in 0..6 {
-                let first = agent / 3 * 3;
-                give_list_and_name(fleet, agent, &[first, first + 1, first + 2]);
-            }
-            fleet.start(0..3);
-            fleet.settled().await;
-            fleet.start(3..6);
-            let newer = fleet.ready(3).await.status().cluster;
-            give_list_and_name(fleet, knowing, &[knowing, knowing + 1, knowing + 2, known]);
-            fleet.partition(&[0, 1, 2], &[3, 4, 5]);
-            fleet.start([knowing]);
-            let _member = fleet.ready(knowing).await;
-            fleet.apply(NemesisOp::HealAll);
-            assert_eq!(fleet.settled().await, newer);
-        });
-    }
+        for (agent, other) in [(0, newer), (3, older)] {
+            let handle = fleet.ready(agent).await;
+            let health = fleet.spawn_on(agent, async move { handle.cluster_health().await }).await.unwrap();
+            assert_eq!(health.unwrap().second_cluster, Some(other));
+        }
+        assert_eq!(fleet.probe(0).await, Some(older));
+        assert_eq!(fleet.probe(3).await, None, "the newer cluster grants beside the older one");
+    });
 }

@@ -11,13 +11,13 @@ const DEAD_AFTER: Duration = Duration::from_secs(6);
 
 #[test]
 fn planner_keeps_its_rules_on_every_cluster_of_five() {
-    assert_eq!(check_planner_on_every_cluster(5), 21_480);
+    assert_eq!(check_planner_on_every_cluster(5), 830);
 }
 
 #[test]
 #[ignore = "takes long without optimisation; .ci/full runs it"]
 fn planner_keeps_its_rules_on_every_cluster_of_seven() {
-    assert_eq!(check_planner_on_every_cluster(7), 558_912);
+    assert_eq!(check_planner_on_every_cluster(7), 7_210);
 }
 
 fn set_zone(fleet: &Fleet, agent: usize, zone: char, voters: usize) {

@@ -56,12 +56,12 @@ async fn members_that_swap_addresses_stay_members_and_others_keep_their_leases()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn voter_keeps_its_vote_when_another_member_takes_its_address() {
-    let mut cluster = Cluster::start_durable(3).await;
+    let mut cluster = Cluster::new_durable(3).open();
+    cluster.start_all().await;
     let spare_dir = tempfile::tempdir().unwrap();
     let own = free_addresses(1).remove(0);
     let spare = |address: &str| {
-        let agent =
-            Agent::builder("spare").listen(address).join([&cluster.addresses[0], &cluster.addresses[2]]);
+        let agent = Agent::builder("spare").listen(address).join(cluster.list_with(address));
         agent.timing(cluster.timing).data_dir(spare_dir.path().join("spare"))
     };
     let learner = with_timeout("the learner to join", spare(&own).start()).await.unwrap();
@@ -86,11 +86,9 @@ async fn voter_keeps_its_vote_when_another_member_takes_its_address() {
 /// As a machine that comes back after it was replaced: with its address, or with its name.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn agent_with_the_address_or_name_of_a_running_member_waits_outside() {
-    let mut cluster = Cluster::new_durable(3);
-    let starts =
-        (0..3).map(|n| cluster.builder(n).dead_after(cluster.timing.election_timeout_max * 10).start());
-    let starts = futures_util::future::try_join_all(starts);
-    cluster.agents = with_timeout("the bootstrap", starts).await.unwrap();
+    let dead_after = leasehold::settings::Timing::default().election_timeout_max * 10;
+    let mut cluster =
+        Cluster::new_durable(3).open().start_with(|_, builder| builder.dead_after(dead_after)).await;
     let own = free_addresses(1).remove(0);
     let dir = tempfile::tempdir().unwrap();
     let members = addresses(&cluster.agents[0].members().await.unwrap());
@@ -98,7 +96,7 @@ async fn agent_with_the_address_or_name_of_a_running_member_waits_outside() {
         ("returned", &cluster.addresses[1], "agent-1 runs at the address"),
         ("agent-1", &own, "another agent with the name agent-1 runs at"),
     ] {
-        let agent = Agent::builder(name).listen(&own).advertise(advertised).join([&cluster.addresses[0]]);
+        let agent = Agent::builder(name).listen(&own).advertise(advertised).join(cluster.list_with(&own));
         let agent = agent.data_dir(dir.path().join(name));
         let error =
             agent.timing(cluster.timing).start_within(Duration::from_secs(2)).start().await.unwrap_err();
@@ -110,7 +108,7 @@ async fn agent_with_the_address_or_name_of_a_running_member_waits_outside() {
     // It joins when the other one has ended, and is ready when it has the vote. So the next one can be replaced then.
     cluster.agents[1].shutdown().await;
     let successor =
-        Agent::builder("agent-1").listen(&own).join([&cluster.addresses[0]]).timing(cluster.timing);
+        Agent::builder("agent-1").listen(&own).join(cluster.list_with(&own)).timing(cluster.timing);
     let successor = successor.data_dir(dir.path().join("successor")).start();
     let successor = with_timeout("the successor to join", successor).await.unwrap();
     let members = cluster.agents[0].members().await.unwrap();

@@ -110,18 +110,10 @@ async fn recovered_agent_keeps_its_leases_and_other_agents_join_it() {
     let change = with_timeout("the current leases", watch.next()).await.unwrap();
     assert!(matches!(change.kind, ChangeKind::CurrentLeases { lagged: true, .. }), "{change:?}");
 
-    // One of the old founders joins with an empty data directory, and a new agent joins with `join`.
-    let other = (survivor + 1) % 3;
-    let two =
-        with_timeout("a founder without its data directory", cluster.builder(other).start()).await.unwrap();
-    let folder = tempfile::tempdir().unwrap();
-    let three = Agent::builder("three")
-        .listen(free_addresses(1).remove(0))
-        .join([&recovered.address])
-        .timing(cluster.timing)
-        .data_dir(folder.path().join("three"))
-        .start_within(Duration::from_secs(30));
-    let three = with_timeout("a joining agent", three.start()).await.unwrap();
+    // The other founders join with empty data directories.
+    let [two, three] = [1, 2].map(|distance| cluster.builder((survivor + distance) % 3).start());
+    let two = with_timeout("a founder without its data directory", two).await.unwrap();
+    let three = with_timeout("the last founder", three).await.unwrap();
     let all = [&one, &two, &three];
     with_timeout("three voters", async {
         let voters = || three.status().members.iter().filter(|member| member.voter).count();
@@ -231,12 +223,14 @@ async fn each_recovery_starts_a_generation_that_older_members_follow() {
     let mut cluster = Cluster::new_durable(1);
     // A client with longer leases than this looks for a new cluster. Otherwise only its next renewal would meet one.
     cluster.timing.ttl_max_default = Duration::from_millis(1);
+    let mut cluster = cluster.open();
     cluster.start_all().await;
     let dir = cluster.data_dir(0).unwrap();
     let joining_agent = |dir: &Path, address: &str| {
         Agent::builder("joiner")
             .listen(address)
             .join([&cluster.addresses[0]])
+            .learner_only(true)
             .timing(cluster.timing)
             .data_dir(dir)
             .start_within(Duration::from_secs(30))

@@ -5,6 +5,7 @@
 
 use std::{future::Future, path::PathBuf, time::Duration};
 
+use futures_util::future::try_join_all;
 use leasehold::{
     Agent, AgentBuilder, Client, ClientBuilder, Lease,
     members::MemberRole,
@@ -89,6 +90,8 @@ pub struct Cluster {
     pub timing: Timing,
     names: Vec<String>,
     folder: Option<tempfile::TempDir>,
+    /// The agents have no `expect`, so their lists may lack agents that join with a vote.
+    is_open: bool,
 }
 
 impl Cluster {
@@ -114,6 +117,7 @@ impl Cluster {
             },
             names: numbered_names(count),
             folder: None,
+            is_open: false,
         }
     }
 
@@ -140,12 +144,23 @@ impl Cluster {
             timing: first_cluster_timing(),
             names: numbered_names(count),
             folder: Some(tempfile::tempdir().unwrap()),
+            is_open: false,
         }
     }
 
     /// Gives the agents these names instead of numbered ones.
     pub fn named(self, names: &[&str]) -> Self {
         Self { names: names.iter().map(|name| (*name).to_owned()).collect(), ..self }
+    }
+
+    /// Lets further agents join with a vote, which need only to [list themselves](Self::list_with). The cluster forms by `init`.
+    pub fn open(self) -> Self {
+        Self { is_open: true, ..self }
+    }
+
+    /// The addresses of all agents, and this one.
+    pub fn list_with(&self, address: &str) -> Vec<String> {
+        [&self.addresses[..], &[address.to_owned()]].concat()
     }
 
     pub fn with_ttl(mut self, ttl: Duration) -> Self {
@@ -166,9 +181,10 @@ impl Cluster {
     pub fn builder(&self, n: usize) -> AgentBuilder {
         let mut builder = Agent::builder(self.names[n].as_str())
             .listen(&self.addresses[n])
-            .founders(self.addresses.clone())
             .timing(self.timing)
             .start_within(TIMEOUT);
+        builder =
+            if self.is_open { builder.discover(&self.addresses) } else { builder.founders(&self.addresses) };
         if let Some(network) = &self.network {
             builder = builder.network(network);
         }
@@ -183,8 +199,17 @@ impl Cluster {
     }
 
     async fn start_all_with(&mut self, configure: impl Fn(usize, AgentBuilder) -> AgentBuilder) {
-        let starts = (0..self.addresses.len()).map(|n| configure(n, self.builder(n)).start());
-        self.agents = futures_util::future::try_join_all(starts).await.unwrap();
+        let builders = (0..self.addresses.len()).map(|n| configure(n, self.builder(n)));
+        if !self.is_open {
+            self.agents = try_join_all(builders.map(AgentBuilder::start)).await.unwrap();
+            return;
+        }
+
+        self.agents = try_join_all(builders.map(AgentBuilder::start_in_background)).await.unwrap();
+        ask_until("the bootstrap", async || self.agents[0].init_holders_gone().await.is_ok()).await;
+        with_timeout("the start", try_join_all(self.agents.iter().map(Agent::ready))).await.unwrap();
+        let voters = || self.agents[0].status().members.iter().filter(|member| member.voter).count();
+        wait_until("the votes", || voters() == self.agents.len()).await;
     }
 
     pub async fn stop_all(&mut self) {

@@ -130,16 +130,19 @@ async fn agent_that_is_not_listed_waits_unless_it_never_votes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn replica_that_is_not_among_the_founders_joins_and_may_leave_at_its_stop() {
+async fn replica_that_is_not_among_the_founders_joins_only_without_a_vote() {
     let addresses = free_addresses(2);
     let builder =
         |n: usize| AgentBuilder::default().listen(&addresses[n]).founders(&addresses[..1]).ttl_max(TTL_MAX);
-    let further = builder(1).leave_on_stop(true).start_in_background().await.unwrap();
-    waits_for(&further, &["not among the founders"]).await;
     let founder = with_timeout("the founder", builder(0).start()).await.unwrap();
-    with_timeout("the further replica", further.ready()).await.unwrap();
-    assert_eq!(founder.status().members.len(), 2);
     assert!(matches!(founder.init().await, Err(InitError::AlreadyFormed { .. })));
+
+    let refused = with_timeout("the refusal", builder(1).start()).await.unwrap_err();
+    let StartError::Config(error) = refused else { panic!("{refused}") };
+    assert!(matches!(error.faults[..], [ConfigFault::NotInList { .. }]), "{error}");
+
+    let further = with_timeout("the learner", builder(1).learner_only(true).start()).await.unwrap();
+    assert_eq!(founder.status().members.len(), 2);
     further.shutdown().await;
     wait_until("one member", || founder.status().members.len() == 1).await;
     founder.shutdown().await;
@@ -152,12 +155,7 @@ async fn settings_that_contradict_discovery_are_refused() {
     for (builder, expected) in [
         (listed().join(["127.0.0.1:7102"]), ConfigFault::DiscoverAndList),
         (listed().expect(0), ConfigFault::Expect { expect: 0 }),
-        (listed().danger_fixed_membership(), ConfigFault::FixedMembership),
         (listed().expect(3).ttl(ttl), ConfigFault::TtlMax { ttl, max }),
-        (
-            Agent::builder("a").listen("127.0.0.1:7101").join(["127.0.0.1:7102"]).expect(3),
-            ConfigFault::ExpectWithoutDiscover,
-        ),
     ] {
         let Err(StartError::Config(error)) = builder.start().await else { panic!("no {expected:?}") };
         assert_eq!(error.faults, [expected]);
@@ -224,12 +222,13 @@ async fn only_member_of_a_cluster_refuses_to_start_beside_the_cluster_to_join() 
     trial.shutdown().await;
 
     // Silence is no reason to refuse, and no consent.
-    let early = own.clone().join(other_list).start_in_background().await.unwrap();
+    let early = own.clone().join(&addresses).start_in_background().await.unwrap();
     waits_for(&early, &["only member", &other_list[0]]).await;
     early.shutdown().await;
 
-    let (other, _) = start_alone(replica(other_list)).await;
-    for builder in [own.clone().join(other_list), own.clone().founders(&addresses)] {
+    let other_folder = tempfile::tempdir().unwrap();
+    let (other, _) = start_alone(replica(other_list).data_dir(other_folder.path())).await;
+    for builder in [own.clone().join(&addresses), own.clone().founders(&addresses)] {
         let refused = with_timeout("the refusal", builder.start()).await.unwrap_err();
         assert!(matches!(refused, StartError::MembershipRefused { .. }), "{refused}");
         assert!(refused.to_string().contains("an empty data directory"), "{refused}");
@@ -241,7 +240,7 @@ async fn only_member_of_a_cluster_refuses_to_start_beside_the_cluster_to_join() 
     kept.shutdown().await;
 
     let empty = tempfile::tempdir().unwrap();
-    let joined = with_timeout("the join", own.data_dir(empty.path()).join(other_list).start()).await.unwrap();
+    let joined = with_timeout("the join", own.data_dir(empty.path()).join(&addresses).start()).await.unwrap();
     assert_eq!(joined.status().cluster, other.status().cluster);
     join_all([&joined, &other].map(Agent::shutdown)).await;
 }

@@ -20,7 +20,7 @@ fn with_short_timeouts(builder: AgentBuilder) -> AgentBuilder {
 impl Cluster {
     /// Starts a cluster that replaces and removes silent members quickly.
     async fn start_with_short_timeouts(count: usize) -> Self {
-        Self::new_in_process(count).start_with(|_, builder| with_short_timeouts(builder)).await
+        Self::new_in_process(count).open().start_with(|_, builder| with_short_timeouts(builder)).await
     }
 
     /// The builder of an agent that joins this cluster.
@@ -28,7 +28,7 @@ impl Cluster {
         with_short_timeouts(
             Agent::builder(name)
                 .listen(format!("{name}:7101"))
-                .join([&self.addresses[self.addresses.len() - 1]])
+                .join(self.list_with(&format!("{name}:7101")))
                 .timing(self.timing)
                 .network(self.network()),
         )
@@ -98,9 +98,10 @@ async fn joining_agents_become_voters_in_twos() {
 #[tokio::test]
 async fn learner_only_agent_becomes_a_voter_only_by_promote() {
     simulate_time();
-    // So many founders keep most of the votes beside three more voters.
-    let mut cluster =
-        Cluster::new_in_process(5).start_with(|_, builder| with_short_timeouts(builder).voters_max(9)).await;
+    let mut cluster = Cluster::new_in_process(5)
+        .open()
+        .start_with(|_, builder| with_short_timeouts(builder).voters_max(9))
+        .await;
     let learner =
         with_timeout("the learner to join", cluster.joining_agent("one").learner_only(true).start())
             .await
@@ -131,6 +132,7 @@ async fn dead_voter_is_replaced_and_then_removed() {
     let lease = with_timeout("a grant", spare.acquire("x")).await.unwrap();
     let stopped = cluster.agents.remove(dead);
     let old = stopped.status().node;
+    cluster.isolate(dead);
     stopped.shutdown().await;
     // During the joint configuration, the old and the new voter are both listed.
     let replaced = |members: &[MemberReport]| voters(members).contains("spare") && voters(members).len() == 3;
@@ -150,7 +152,10 @@ async fn agent_that_lost_its_data_returns_as_a_new_member() {
     let lost = cluster.followers().await[0];
     let agent = cluster.agents.remove(lost);
     let (old, id) = (agent.status().node, agent.status().cluster);
+    // Otherwise it would leave.
+    cluster.isolate(lost);
     agent.shutdown().await;
+    cluster.rejoin(lost);
     // The new member has the address of the old one, so the old one is replaced at once.
     let start = Instant::now();
     let again = with_timeout("the member to return", cluster.builder(lost).start()).await.unwrap();
@@ -269,14 +274,15 @@ async fn removed_learner_becomes_a_member_again_when_it_returns() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restarted_agent_keeps_its_node_id_at_another_address() {
-    let mut cluster = Cluster::start_durable(3).await;
+    let mut cluster = Cluster::new_durable(3).open();
+    cluster.start_all().await;
     let moved = cluster.followers().await[0];
     let node = cluster.agents[moved].status().node;
     cluster.agents[moved].shutdown().await;
     let address = free_addresses(1).remove(0);
     let builder = Agent::builder(format!("agent-{moved}"))
         .listen(&address)
-        .join(cluster.addresses.clone())
+        .join(cluster.list_with(&address))
         .timing(cluster.timing)
         .data_dir(cluster.data_dir(moved).unwrap());
     cluster.agents[moved] = with_timeout("the restart", builder.start()).await.unwrap();
@@ -327,6 +333,7 @@ async fn agent_that_joined_keeps_its_node_id_after_a_restart_and_after_leaving()
         Agent::builder("learner")
             .listen(&address)
             .join(cluster.addresses.clone())
+            .learner_only(true)
             .timing(cluster.timing)
             .data_dir(folder.path())
     };
@@ -349,9 +356,11 @@ async fn agent_that_joined_keeps_its_node_id_after_a_restart_and_after_leaving()
 #[tokio::test]
 async fn dead_member_can_be_removed() {
     simulate_time();
-    let mut cluster = Cluster::start_in_process(1).await;
+    let mut cluster = Cluster::new_in_process(1).open();
+    cluster.start_all().await;
     let learner = cluster.add_agent("learner").await;
     let node = learner.status().node;
+    cluster.network().isolate("learner:7101");
     learner.shutdown().await;
     with_timeout("the removal", async {
         while cluster.agents[0].remove(node).await.is_err() {
@@ -364,25 +373,19 @@ async fn dead_member_can_be_removed() {
 }
 
 #[tokio::test]
-async fn join_error_names_different_timing_missing_agents_and_fixed_membership() {
+async fn join_error_names_different_timing_and_missing_agents() {
     simulate_time();
-    let mut cluster = Cluster::start_in_process(1).await;
+    let mut cluster = Cluster::start_with_short_timeouts(1).await;
     let other = cluster.joining_agent("joiner").timing(Timing::default());
     let other = other.dead_after(Duration::from_secs(30)).forget_after(Duration::from_secs(30));
     let refused = with_timeout("the refusal", other.start()).await.unwrap_err();
     assert!(matches!(refused, StartError::TimingDiffers { .. }), "{refused}");
     assert!(refused.to_string().contains("heartbeat 100ms"), "{refused}");
-    let without_agents =
-        cluster.joining_agent("joiner").join(["nowhere:7101"]).start_within(Duration::from_millis(300));
+    let without_agents = cluster
+        .joining_agent("joiner")
+        .join(["nowhere:7101", "joiner:7101"])
+        .start_within(Duration::from_millis(300));
     let refused = without_agents.start().await.unwrap_err();
     assert!(matches!(refused, StartError::NotReady { .. }), "{refused}");
-    cluster.stop_all().await;
-
-    let mut cluster = Cluster::new_in_process(1);
-    let fixed = cluster.builder(0).danger_fixed_membership().start();
-    cluster.agents = vec![with_timeout("the bootstrap", fixed).await.unwrap()];
-    let refused = with_timeout("the refusal", cluster.joining_agent("joiner").start()).await.unwrap_err();
-    assert!(matches!(refused, StartError::MembershipRefused { .. }), "{refused}");
-    assert!(refused.to_string().contains("is fixed"), "{refused}");
     cluster.stop_all().await;
 }

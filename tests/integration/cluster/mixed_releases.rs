@@ -126,7 +126,7 @@ async fn members_are_upgraded_and_go_back_under_load_until_all_know_the_new_vers
 
     // Nor can it join.
     let joining = Agent::builder("late").listen(free_addresses(1).remove(0)).join(&cluster.addresses);
-    let joining = joining.data_dir(directory.with_file_name("late"));
+    let joining = joining.learner_only(true).data_dir(directory.with_file_name("late"));
     let refused = with_timeout("the refusal", joining.timing(cluster.timing).start()).await.unwrap_err();
     assert!(matches!(refused, StartError::MembershipRefused { .. }), "{refused}");
     assert_refused(&refused);

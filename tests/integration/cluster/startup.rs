@@ -69,110 +69,27 @@ async fn founders_can_start_one_after_the_other() {
 }
 
 #[tokio::test]
-async fn different_lists_of_founders_are_refused_on_both_sides() {
+async fn cluster_forms_without_a_founder_once_the_others_have_dropped_it_from_their_lists() {
     simulate_time();
     let network = InProcessNetwork::new(1);
-    let start = |at: &str, founders: &[&str]| {
-        Agent::builder(at).listen(at).founders(founders.iter().copied()).network(&network).start()
+    let builder = |at: &str, founders: &[&str]| {
+        Agent::builder(at).listen(at).founders(founders.iter().copied()).network(&network)
     };
-    let one = start("a:1", &["a:1", "b:1"]);
-    let other = start("b:1", &["b:1", "a:1", "c:1"]);
-    let (one, other) = with_timeout("both errors", futures_util::future::join(one, other)).await;
-    for refused in [one, other] {
-        let error = refused.unwrap_err();
-        assert!(matches!(error, StartError::FoundersDisagree { .. }), "{error}");
-        assert!(error.to_string().contains("c:1"), "{error}");
-    }
-}
+    let (short, long) = (["a:1", "b:1"], ["a:1", "b:1", "c:1"]);
 
-#[tokio::test]
-async fn cluster_forms_without_a_missing_founder_which_joins_later() {
-    simulate_time();
-    let mut cluster = Cluster::new_in_process(3);
-    let without_first = |n: usize| cluster.builder(n).missing_founders([&cluster.addresses[0]]);
-    // One of the others doesn't know that the founder is missing.
-    let waiting = tokio::spawn(without_first(1).start());
-    let error = cluster.builder(2).start_within(Duration::from_secs(1)).start().await.unwrap_err();
-    assert!(error.to_string().contains(&cluster.addresses[0]), "{error}");
-    assert!(!waiting.is_finished());
-    let third = with_timeout("the third founder", without_first(2).start()).await.unwrap();
-    let second = with_timeout("the second founder", waiting).await.unwrap().unwrap();
-    let members = || third.status().members.into_iter().map(|member| member.agent).collect::<Vec<_>>();
-    assert_eq!(members().len(), 2);
-    let first = with_timeout("the missing founder", cluster.builder(0).start()).await.unwrap();
-    assert_eq!(first.status().cluster, third.status().cluster);
-    assert!(members().contains(&"agent-0".to_owned()));
-    cluster.agents = vec![first, second, third];
-    cluster.stop_all().await;
-}
+    let waiting = builder("b:1", &long).start_in_background().await.unwrap();
+    let error = builder("a:1", &long).start_within(Duration::from_secs(30)).start().await.unwrap_err();
+    assert!(matches!(error, StartError::NotReady { .. }) && error.to_string().contains("c:1"), "{error}");
+    waiting.shutdown().await;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn founder_that_answers_is_not_left_out() {
-    let mut cluster = Cluster::start_durable(3).await;
-    let status = cluster.agents[0].status();
-    assert_eq!(status.members.len(), 3);
-    // The others lose their data, but the one that is declared missing knows the cluster.
-    for n in 1..3 {
-        cluster.agents[n].shutdown().await;
-        std::fs::remove_dir_all(cluster.data_dir(n).unwrap()).unwrap();
-    }
-    let start_others = || {
-        let start = |n: usize| {
-            let founder = cluster.builder(n).missing_founders([&cluster.addresses[0]]);
-            founder.start_within(Duration::from_secs(3)).start()
-        };
-        futures_util::future::join(start(1), start(2))
-    };
-    let (second, third) = start_others().await;
-    for refused in [second, third] {
-        let error = refused.unwrap_err();
-        assert!(matches!(error, StartError::NotReady { .. }), "{error}");
-    }
-    cluster.stop_all().await;
-}
+    let starts = short.map(|at| builder(at, &short).start());
+    let agents = with_timeout("the bootstrap", futures_util::future::try_join_all(starts)).await.unwrap();
+    assert_eq!(agents[0].status().cluster, agents[1].status().cluster);
 
-#[tokio::test]
-async fn setting_for_a_missing_founder_does_no_harm_when_all_are_there() {
-    simulate_time();
-    let mut cluster = Cluster::new_in_process(3);
-    let starts = (0..3).map(|n| match n {
-        1 => cluster.builder(n).missing_founders([&cluster.addresses[0]]).start(),
-        _ => cluster.builder(n).start(),
-    });
-    let starts = futures_util::future::try_join_all(starts);
-    cluster.agents = with_timeout("the bootstrap", starts).await.unwrap();
-    assert_eq!(cluster.agents[0].status().members.len(), 3);
-    cluster.stop_all().await;
-}
-
-#[tokio::test]
-async fn half_of_the_founders_can_not_be_missing() {
-    simulate_time();
-    let founders = ["a:1", "b:1", "c:1", "d:1"];
-    for missing in [&["c:1", "d:1"][..], &["e:1"]] {
-        let agent =
-            Agent::builder("a").listen("a:1").founders(founders).missing_founders(missing.iter().copied());
-        let StartError::Config(error) = agent.network(&InProcessNetwork::new(1)).start().await.unwrap_err()
-        else {
-            panic!("expected a wrong setting")
-        };
-        assert!(matches!(error.faults[..], [ConfigFault::MissingFounders { .. }]), "{error}");
-    }
-}
-
-#[tokio::test]
-async fn agent_that_lost_its_data_cannot_return_to_a_fixed_membership() {
-    simulate_time();
-    let mut cluster = Cluster::new_in_process(3);
-    let starts = (0..3).map(|n| cluster.builder(n).danger_fixed_membership().start());
-    cluster.agents = futures_util::future::try_join_all(starts).await.unwrap();
-    let lost = cluster.followers().await[0];
-    let agent = cluster.agents.remove(lost);
-    agent.shutdown().await;
-    let again = cluster.builder(lost).danger_fixed_membership();
-    let error = with_timeout("the refusal", again.start()).await.unwrap_err();
-    assert!(matches!(error, StartError::AlreadyBootstrapped { .. }), "{error}");
-    cluster.stop_all().await;
+    // These two could now form another cluster without the third, so it gets no vote.
+    let error = builder("c:1", &long).start_within(Duration::from_secs(30)).start().await.unwrap_err();
+    assert!(error.to_string().contains("lacks c:1"), "{error}");
+    assert_eq!(agents[0].status().members.len(), 2);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -199,7 +116,6 @@ async fn config_error_lists_every_invalid_setting() {
     let error = Agent::builder("").founders(["a:1", "a:1", "b"]).start().await.unwrap_err();
     let StartError::Config(error) = error else { panic!("{error}") };
     assert!(error.faults.iter().any(|fault| matches!(fault, ConfigFault::Name(_))));
-    assert!(error.faults.iter().any(|fault| matches!(fault, ConfigFault::NoListenAddress)));
     assert!(error.faults.iter().any(|fault| matches!(fault, ConfigFault::DuplicateFounder { .. })));
     assert!(error.faults.iter().any(|fault| matches!(fault, ConfigFault::Address { .. })));
 }

@@ -77,6 +77,7 @@ async fn connect_error_names_the_protocol_version_of_the_other_agent() {
             let builder = Agent::builder("j")
                 .listen(free_addresses(1).remove(0))
                 .join([&address])
+                .learner_only(true)
                 .start_within(Duration::from_secs(1));
             let refused = with_timeout("the agent's error", builder.start()).await.unwrap_err();
             assert!(matches!(refused, StartError::NotReady { .. }), "{refused}");

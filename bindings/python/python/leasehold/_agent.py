@@ -34,7 +34,7 @@ from ._secret import Secret, given_secret
 if TYPE_CHECKING:
     from typing_extensions import Self
 
-_DANGERS = ("danger_plaintext", "danger_fixed_membership", "danger_holders_gone")
+_DANGERS = ("danger_plaintext", "danger_holders_gone")
 
 
 def _start_agent(from_env: bool, given: dict[str, Any]) -> _native.Handle:
@@ -51,7 +51,7 @@ def _start_agent(from_env: bool, given: dict[str, Any]) -> _native.Handle:
         ("name lan expect profile learner_only zone leave_on_stop voters_max voters_min", lambda value: value),
         ("cluster_name", checked_cluster_name),
         ("listen advertise", lambda address: refuse_secret(address, "an address").strip()),
-        ("discover founders join missing_founders", address_list),
+        ("discover founders join", address_list),
         ("allow_members allow_clients allow_readers", name_list),
         ("data_dir", expanded_path),
         ("ttl ttl_max dead_after forget_after", seconds),
@@ -129,13 +129,11 @@ class Agent(Cluster):
     - `ttl_max`: the longest ttl. It is also the bootstrap wait: a new cluster grants nothing for so long, because
       leases of an earlier cluster may still be held. The default is 10 seconds. With `data_dir` and without `expect`,
       the default sets only the wait.
-    - `leave_on_stop`: whether `close` and the end of the process leave the cluster for good, as `leave` does. A founder
-      refuses it.
+    - `leave_on_stop`: whether `close` and the end of the process leave the cluster for good, as `leave` does.
     - `listen`: the address to listen on, `host:port`. With `discover`, the default is the first free port in that list.
     - `advertise`: the address at which the others reach this agent, if it differs.
-    - `founders`: instead of `discover`, the addresses of the three or five agents that form the cluster.
-    - `missing_founders`: the founders whose machines are missing at the first start.
-    - `join`: instead of `discover` and `founders`, the addresses of members of a cluster that already runs.
+    - `founders`: short for `discover` with `expect` of all its entries. List every agent that may vote.
+    - `join`: short for `discover` without `expect`. The list must have this agent, unless it is `learner_only`.
     - `data_dir`: the directory for the agent's log. Without one, the agent keeps everything in memory.
     - `profile`: the timing of the cluster, the same for all agents. `"wan"` is for agents that are far apart.
     - `ttl`: the default ttl of this agent's leases, in seconds.
@@ -146,9 +144,8 @@ class Agent(Cluster):
     - `voters_min`: with data directories, so many voters stay when agents stop or die. Any majority of them can restart
       the cluster, and fewer grant nothing.
     - `dead_after`: after how many seconds a silent voter loses its vote. The default is 30, or about 3 if a learner can
-      take the vote. With only `founders` or `join`, the shorter time needs data directories on both.
+      take the vote.
     - `forget_after`: after how many seconds a silent learner is removed. The default is 300.
-    - `danger_fixed_membership`: fixes the membership to the founders. No agent joins, and no dead voter is replaced.
     - `danger_holders_gone`: skips the bootstrap wait. You vouch that no lease of an earlier cluster is held whenever
       this agent forms a new one. For tests; it needs `data_dir`.
     - `start_within`: after how many seconds the start fails. Without it, the agent waits for the others.
@@ -174,7 +171,6 @@ class Agent(Cluster):
         listen: str | None = None,
         founders: str | Iterable[str] = (),
         join: str | Iterable[str] = (),
-        missing_founders: str | Iterable[str] = (),
         advertise: str | None = None,
         data_dir: str | os.PathLike[str] | None = None,
         profile: Literal["default", "fast_lan", "wan"] = "default",
@@ -186,7 +182,6 @@ class Agent(Cluster):
         voters_min: int | None = None,
         dead_after: Duration | None = None,
         forget_after: Duration | None = None,
-        danger_fixed_membership: bool = False,
         danger_holders_gone: bool = False,
         start_within: Duration | None = None,
         tls: Tls | None = None,

@@ -24,33 +24,14 @@ One LAN: give every agent --lan and the same secret, and run `leasehold init
 --lan` once. They find each other with mDNS, which needs multicast. With
 --data-dir, they go on after a stop of all, also at new addresses.
 
-Founders: agents that are started with the same --founder list bootstrap a
-cluster. Further agents join it with --join, or with that same list. Give data
-directories to all founders, or to none.
+Lists: with --expect, every list must have every agent that may vote. An agent
+waits outside the cluster while a list lacks one, and names that list. So first
+restart the members in turn with the longer list, and then start the new agent.
+--founder is short for --discover with --expect of all entries, and --join for
+--discover alone. An agent that no list has needs --learner-only.
 
-Founders in memory keep most of the votes. They bootstrap again after losing
-their quorum, as soon as all of them run, and the other agents follow them.
-So keep --founder in their settings: with --join, they can't. To change a
-founder's address, stop all founders, change the list on each, and start them
-again.
-
-A missing founder: the first start waits for every founder, because a broken
-machine looks like one that is cut off. The others name it in a warning, and go
-on when it answers. To bootstrap without it:
-  1. Check that it has never belonged to a running cluster. If it has, and the
-     others have lost their disks, use `leasehold disaster-recovery` instead.
-  2. Restart all other founders with its address in --missing-founder.
-  3. Remove that flag again when the cluster runs.
-  4. Start the repaired machine with an empty data directory, and with the same
-     --founder list. It joins the cluster.
-
-From founders to a fleet:
-  1. Upgrade all agents, and give them a DNS name that lists them.
-  2. Restart one agent at a time with --discover and --expect in place of
-     --founder or --join. Keep its name, address, data directory, --profile and
-     --ttl-max. If programs use ttls above 10 s, add a --ttl-max that is long
-     enough: the limit of one agent applies to the whole cluster.
-  3. Wait until the agents log \"all leases now respect `--ttl-max`\".
+Storage: all agents that may vote have data directories, or none has. An agent
+of the other kind waits, unless it has --learner-only.
 
 New agents start as learners. The leader makes them voters while there are fewer
 than --voters-max, and replaces dead voters. An agent that lost its data
@@ -150,9 +131,9 @@ pub(crate) struct AgentArgs {
     /// rolling restart. Give it to the clients last: they refuse an agent without it [default with --lan: lan]
     #[arg(long, value_name = "NAME", help_heading = CLUSTER)]
     pub(crate) cluster_name: Option<String>,
-    /// Without --discover: the first agents
+    /// Short for --discover with --expect of all
     ///
-    /// They form the cluster. Give every agent the same list; one that is not in it joins them
+    /// List every agent that may vote, and give every agent the same
     #[arg(
         long = "founder",
         value_delimiter = ',',
@@ -161,20 +142,9 @@ pub(crate) struct AgentArgs {
         help_heading = CLUSTER
     )]
     pub(crate) founders: Vec<String>,
-    /// Form the cluster without these founders
+    /// Short for --discover without --expect
     ///
-    /// Only if their machines are broken, and the cluster has never run. Give every other founder the same list, of fewer than half of
-    /// them
-    #[arg(
-        long = "missing-founder",
-        value_delimiter = ',',
-        conflicts_with_all = ["join", "discover"],
-        value_name = "HOST:PORT,…",
-        help_heading = CLUSTER,
-        hide_short_help = true
-    )]
-    pub(crate) missing_founders: Vec<String>,
-    /// Without --discover: some members to join
+    /// The list must have this agent, too, unless it has --learner-only. With --lan, the addresses are further hints
     #[arg(long, value_delimiter = ',', value_name = "HOST:PORT,…", help_heading = CLUSTER)]
     pub(crate) join: Vec<String>,
 
@@ -198,8 +168,8 @@ pub(crate) struct AgentArgs {
     pub(crate) listen: Option<String>,
     /// The address at which others reach this agent
     ///
-    /// Debian and Ubuntu resolve a machine's own name to 127.0.1.1, which others can't reach. So with --founder or --join, listen on
-    /// 0.0.0.0, and give the name here [default: the one it listens on; with --discover or --lan, the one at which it finds itself]
+    /// Debian and Ubuntu resolve a machine's own name to 127.0.1.1, which others can't reach. So with a list of names, listen on
+    /// 0.0.0.0, and give the name here [default: the one at which it finds itself]
     #[arg(long, value_name = "HOST:PORT", help_heading = THIS_AGENT)]
     pub(crate) advertise: Option<String>,
 
@@ -293,7 +263,7 @@ pub(crate) struct AgentArgs {
     pub(crate) zone: Option<String>,
     /// Leave the cluster for good at SIGTERM or SIGINT
     ///
-    /// The effect is that of `leasehold leave`, however few voters remain. A founder refuses this flag
+    /// The effect is that of `leasehold leave`, however few voters remain
     #[arg(long, help_heading = MEMBERSHIP)]
     pub(crate) leave_on_stop: bool,
     /// The largest number of voters
@@ -311,8 +281,7 @@ pub(crate) struct AgentArgs {
     /// Take the vote of a voter that is silent for this long
     ///
     /// The leader's setting applies, and replaces both default times. A voter that is only slow, or whose disk hangs, has the longer
-    /// time. With only --founder or --join, so has every voter, unless both it and the learner have data directories
-    /// [default: 30s; if a learner can take the vote, about 3s, or more with --profile wan]
+    /// time [default: 30s; if a learner can take the vote, about 3s, or more with --profile wan]
     #[arg(
         long,
         value_parser = parse_duration,
@@ -323,7 +292,7 @@ pub(crate) struct AgentArgs {
     pub(crate) dead_after: Option<Duration>,
     /// Remove a learner that is silent for this long
     ///
-    /// The leader's setting applies. Beside agents in memory, the last three members with data directories stay [default: 5m]
+    /// The leader's setting applies. [default: 5m]
     #[arg(
         long,
         value_parser = parse_duration,
@@ -332,9 +301,6 @@ pub(crate) struct AgentArgs {
         hide_short_help = true
     )]
     pub(crate) forget_after: Option<Duration>,
-    /// Dangerous: never change the voters automatically
-    #[arg(long, help_heading = MEMBERSHIP, hide_short_help = true)]
-    pub(crate) danger_fixed_membership: bool,
 
     /// Answer HTTP: leases, health checks and metrics
     #[arg(long, value_name = "HOST:PORT", help_heading = MONITORING)]

@@ -153,7 +153,6 @@ fn builder(args: &AgentArgs, secret: Option<Secret>, tls: Option<Tls>) -> AgentB
         .discover(&args.discover)
         .lan(args.lan)
         .founders(&args.founders)
-        .missing_founders(&args.missing_founders)
         .join(&args.join)
         .learner_only(args.learner_only)
         .leave_on_stop(args.leave_on_stop)
@@ -209,9 +208,6 @@ fn builder(args: &AgentArgs, secret: Option<Secret>, tls: Option<Tls>) -> AgentB
     }
     if args.danger_holders_gone {
         builder = builder.danger_holders_gone();
-    }
-    if args.danger_fixed_membership {
-        builder = builder.danger_fixed_membership();
     }
     builder
 }

@@ -29,7 +29,7 @@ It works on the data directory of a stopped agent: `survey` shows what the
 directory contains, `recover` makes a new cluster from it.
 
 If no directory is left, stop all holders of leases and all agents. Only then
-start the founders with empty directories.
+start the agents with empty directories.
 
 `accept-copy` is for data directories that were moved to other disks.
 
@@ -219,7 +219,7 @@ async fn recover(args: RecoverArgs) -> Result<(), CliError> {
         "recovered: the cluster is now {cluster}, generation {generation}\n\
          new tokens are larger than {}\n\
          the old content is in {:?}\n\
-         Next: start agent {} as before, then the others, which keep their old data aside and join it; if their settings don't lead to it, give them --join {}",
+         Next: start agent {} as before, then the others, which keep their old data aside and join it; if they don't find it, add {} to their lists",
         recovered.tokens_above, recovered.old_content, survey.agent, recovered.address
     ))
 }

@@ -29,13 +29,11 @@ out. Lines with `!` say what is wrong with a member, and what to do.
 A \"learner only\" never votes: it has --learner-only, or it is the agent of
 per_host() on a host without worker processes. A voter that \"wants no vote\" has
 stopped, or has no worker processes, and votes until a learner can take over.
-A learner in memory can't, if the data directories would lose their majority.
 
 To give an agent with a data directory another name or address:
   1. Stop it.
-  2. Change --name and the certificate, or --listen and --advertise. If it is a
-     founder and moves, replace --founder by --join with the current addresses,
-     on all agents with data directories. Running agents need no restart.
+  2. Change --name and the certificate, or --listen and --advertise. If the lists
+     have addresses, restart the other agents in turn with the new one in theirs.
   3. Start it with its data directory.
   4. Run `leasehold status --wait 2m` with the new address in --connect.
   5. Change the address in the settings of the clients.

@@ -84,9 +84,8 @@ A monitoring system should check that:
     is null or below 60000.
 
 With --wait, the expected number of voters is the larger of --expect and
---voters-min, at most --voters-max, rounded down to an odd number. With mixed
-storage, the durable majority can lower it. With --lan, the command doesn't wait
-for learners that are asleep.
+--voters-min, at most --voters-max, rounded down to an odd number. With --lan,
+the command doesn't wait for learners that are asleep.
 
 Exit codes: 0 if an agent in --connect is healthy: it heard a majority a moment
 ago, and has caught up. 1 otherwise, and if agents of different clusters answer;

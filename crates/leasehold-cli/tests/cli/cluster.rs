@@ -232,14 +232,12 @@ fn commands_report_that_there_is_no_majority() {
 
 #[test]
 fn promotion_to_an_even_number_of_voters_needs_a_confirmation() {
-    let cluster = Cluster::start(LONG_TTL);
-    let [address] = free_addresses();
-    let args = ["agent", "--name", "d", "--listen", &address, "--join", &cluster.addresses()[0]];
-    let fourth =
-        Process::spawn(leasehold(&args).args(NO_EARLIER_CLUSTER).arg("--data-dir").arg(cluster.path("d")));
-    wait_for("the fourth agent", || fourth.stdout().starts_with("ready ").then_some(()));
-    let voter = cluster.output(&["promote", "agent-0"]);
-    assert!(voter.code == 0 && voter.stdout.contains("already votes: agent-0"), "{voter:?}");
+    let cluster = SingleAgent::start_open(LONG_TTL);
+    let _voters = ["b", "c"].map(|name| cluster.join(name, name));
+    wait_for("three voters", || cluster.output(&["status"]).stdout.contains("3 of 3 voters").then_some(()));
+    let fourth = cluster.join("d", "d");
+    let voter = cluster.output(&["promote", "single"]);
+    assert!(voter.code == 0 && voter.stdout.contains("already votes: single"), "{voter:?}");
     let promoted = cluster.output(&["promote", "d"]);
     assert!(promoted.code == 1 && promoted.stderr.contains("has 4 voters"), "{promoted:?}");
     wait_for("the promotion", || (cluster.output(&["promote", "d", "--yes"]).code == 0).then_some(()));
@@ -251,12 +249,8 @@ fn promotion_to_an_even_number_of_voters_needs_a_confirmation() {
 /// It has answered a moment ago. If the change began, the leader would need its vote.
 #[test]
 fn learner_that_has_just_stopped_is_not_promoted() {
-    let first = SingleAgent::start(LONG_TTL);
-    let [address] = free_addresses();
-    let args = ["agent", "--name", "b", "--listen", &address, "--join", &first.address];
-    let second =
-        Process::spawn(leasehold(&args).args(NO_EARLIER_CLUSTER).arg("--data-dir").arg(first.path("b")));
-    wait_for("the second agent", || second.stdout().starts_with("ready ").then_some(()));
+    let first = SingleAgent::start_open(LONG_TTL);
+    let second = first.join("b", "b");
     wait_for("contact", || (first.output(&["members"]).stdout.matches(" ms ago").count() == 2).then_some(()));
     second.signal(Signal::STOP);
     let promoted = first.output(&["promote", "b", "--yes"]);

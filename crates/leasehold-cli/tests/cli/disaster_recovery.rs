@@ -169,7 +169,7 @@ fn recover_needs_a_confirmation_and_keeps_tokens_growing() {
 
     let recovered = recover(&["--wait-out", "300ms", "--yes", "--cluster", cluster]);
     assert_eq!(recovered.code, 0, "{recovered:?}");
-    for expected in [cluster, "waiting 300ms", "generation 1", "before-generation-1", "--join"] {
+    for expected in [cluster, "waiting 300ms", "generation 1", "before-generation-1", "to their lists"] {
         assert!(recovered.stdout.contains(expected), "{expected}: {recovered:?}");
     }
     let after = survey(dir);

@@ -55,7 +55,6 @@ fn agent_explains_why_it_does_not_start() {
     agent(&["--dead-after", "1s"], 2, &["1s", "5.5s", "--dead-after"]);
     agent(&["--ttl", "1h"], 2, &["3600s", "--ttl-max"]);
     agent(&["--memory-ttl-max", "1m"], 2, &["is gone", "--ttl-max"]);
-    agent(&["--leave-on-stop"], 2, &["founder", "--leave-on-stop", "--discover"]);
     agent(&["--danger-holders-gone"], 2, &["in memory", "--ttl-max"]);
     fail(
         &["agent", "--name", "a", "--listen", "0.0.0.0:7101", "--join", &other, "--danger-plaintext"],
@@ -68,31 +67,32 @@ fn agent_explains_why_it_does_not_start() {
         &["the agent's name is empty", "nowhere", "host:port"],
     );
     fail(
-        &["agent", "--name", "a", "--listen", &address, "--founder", &other, "--danger-fixed-membership"],
+        &["agent", "--name", "a", "--listen", &address, "--founder", &other],
         2,
-        &["--founder", "--advertise"],
+        &["its list lacks", &address, "--learner-only"],
     );
     fail(&["agent", "--name", "a", "--listen", &address], 2, &["--discover", "--founder"]);
     let (host, _) = address.split_once(':').unwrap();
     let args = ["agent", "--name", "a", "--listen", host, "--founder", &address];
     let output = Process::spawn(&mut leasehold(&args)).wait();
-    let is_only_error = output.stderr.contains("host:port") && !output.stderr.contains("among the founders");
+    let is_only_error = output.stderr.contains("host:port") && !output.stderr.contains("list lacks");
     assert!(output.code == 2 && is_only_error, "{output:?}");
 }
 
 #[test]
-fn founders_with_different_lists_report_the_difference() {
-    let [one, other, third] = free_addresses();
+fn founder_says_which_list_lacks_it() {
+    let [one, other] = free_addresses();
     let start = |address: &str, founders: &str| {
-        Process::spawn(&mut leasehold(&["agent", "--name", "a", "--listen", address, "--founder", founders]))
+        let args = ["agent", "--listen", address, "--founder", founders, "--ttl-max", "2s"];
+        Process::spawn(&mut leasehold(&args))
     };
-    let agents = [start(&one, &format!("{one},{other}")), start(&other, &format!("{one},{other},{third}"))];
-    for agent in agents {
-        let output = agent.wait();
-        assert_eq!(output.code, 1, "{output:?}");
-        let (_, error) = output.stderr.split_once("leasehold: the founders").unwrap();
-        assert!(error.contains(&third) && error.contains("same list") && error.contains("--join"), "{error}");
-    }
+    let first = start(&one, &one);
+    crate::harness::wait_for("the first agent", || first.stdout().starts_with("ready ").then_some(()));
+
+    let second = start(&other, &format!("{one},{other}"));
+    let reason = format!("lacks {other}");
+    crate::harness::wait_for("the reason", || second.stderr().contains(&reason).then_some(()));
+    assert_eq!(second.stdout(), "");
 }
 
 #[test]

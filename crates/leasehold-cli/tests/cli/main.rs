@@ -51,7 +51,6 @@ mod mcp;
 #[cfg(target_os = "linux")]
 mod memory_budget;
 mod migrate;
-mod missing_founder;
 mod mistakes;
 mod moved_names;
 mod namespaces;

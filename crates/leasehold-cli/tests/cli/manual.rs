@@ -103,7 +103,7 @@ fn everyday_commands_come_first_and_flags_are_in_groups() {
     let short = text(&["agent", "-h"]);
     let long = text(&["agent", "--help"]);
     assert!(short.contains("Finding the cluster:\n      --discover"), "{short}");
-    for detail in ["--missing-founder", "[env: LEASEHOLD_DATA_DIR]", "Exit codes"] {
+    for detail in ["--forget-after", "[env: LEASEHOLD_DATA_DIR]", "Exit codes"] {
         assert!(long.contains(detail) && !short.contains(detail), "{detail}");
     }
 }
@@ -208,7 +208,7 @@ fn every_example_works() {
     fs::create_dir(&bin).unwrap();
     std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_leasehold"), bin.join("leasehold")).unwrap();
     let path = format!("{}:{}", bin.display(), std::env::var("PATH").unwrap());
-    let agent = SingleAgent::start(LONG_TTL);
+    let agent = SingleAgent::start_open(LONG_TTL);
     let [free_address] = free_addresses();
     create_data_directory(&dir.path().join("a"));
     for name in commands(&text(&["--help"])) {
@@ -289,11 +289,7 @@ fn create_data_directory(dir: &Path) {
 
 /// Another member, in the state that the command needs.
 fn start_member(agent: &SingleAgent, command: &str) -> Process {
-    let [address] = free_addresses();
-    let args = ["agent", "--name", "agent-4", "--listen", &address, "--join", &agent.address];
-    let member =
-        Process::spawn(leasehold(&args).args(NO_EARLIER_CLUSTER).arg("--data-dir").arg(agent.path(command)));
-    wait_for("the member to start", || member.stdout().starts_with("ready ").then_some(()));
+    let member = agent.join("agent-4", command);
     let listed = || {
         let members = json_lines(&agent.output(&["members", "--json"]).stdout);
         members.into_iter().find(|member| member["agent"] == "agent-4")

@@ -215,7 +215,7 @@ fn agents_with_different_secrets() {
 fn founder_is_not_started() {
     let shell = Shell::new();
     let _agent = shell.spawn("agent --listen $A --founder $A,$B,$C");
-    shell.wait_for_reason("waiting for founders");
+    shell.wait_for_reason("no connection");
     shell.check("founders_are_missing", "status --connect $A");
 }
 

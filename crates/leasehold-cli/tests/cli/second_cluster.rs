@@ -16,7 +16,6 @@ fn start(address: &str, flags: &[&str]) -> Process {
     agent
 }
 
-/// During its bootstrap wait, a new cluster would give way to the first one.
 fn start_second_cluster(address: &str, dir: &TempDir) -> Process {
     let data = dir.path().to_str().unwrap();
     start(address, &["--founder", address, "--data-dir", data, "--danger-holders-gone"])
@@ -31,9 +30,18 @@ fn only_member_stops_with_the_error_of_its_start_when_the_cluster_to_join_answer
     stop([start(&own, &["--founder", &own, "--data-dir", data])]);
 
     // The only member would wait for a silent address, so an agent without a cluster answers there.
-    let without_cluster =
-        Process::spawn(&mut leasehold(&["agent", "--name", &other, "--listen", &other, "--join", &nobody]));
-    let alone = start(&own, &["--join", &other, "--data-dir", data]);
+    let without_cluster = Process::spawn(&mut leasehold(&[
+        "agent",
+        "--name",
+        &other,
+        "--listen",
+        &other,
+        "--join",
+        &nobody,
+        "--learner-only",
+    ]));
+    let both = format!("{own},{other}");
+    let alone = start(&own, &["--join", &both, "--data-dir", data]);
     drop(without_cluster);
 
     let mut to_join = start_second_cluster(&other, &other_dir);
@@ -41,7 +49,7 @@ fn only_member_stops_with_the_error_of_its_start_when_the_cluster_to_join_answer
     alone.wait().assert(74, &error);
     assert!(to_join.is_running());
 
-    let mut again = leasehold(&["agent", "--name", &own, "--listen", &own, "--join", &other]);
+    let mut again = leasehold(&["agent", "--name", &own, "--listen", &own, "--join", &both]);
     output(again.args(SHORT_BOOTSTRAP_WAIT).args(["--data-dir", data])).assert(1, &error);
 }
 
@@ -49,10 +57,10 @@ fn only_member_stops_with_the_error_of_its_start_when_the_cluster_to_join_answer
 #[ignore = "waits until the agent asks its list again; .ci/full runs it"]
 fn cluster_of_two_goes_on_and_status_warns_of_a_cluster_that_only_its_follower_knows() {
     let [first, second, stale] = free_addresses();
-    let [dir, other_dir] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let other_dir = tempfile::tempdir().unwrap();
     let _leader = start(&first, &["--founder", &first]);
     let list = format!("{first},{stale}");
-    let mut follower = start(&second, &["--join", &list, "--data-dir", dir.path().to_str().unwrap()]);
+    let mut follower = start(&second, &["--join", &list, "--learner-only"]);
     let mut other = start_second_cluster(&stale, &other_dir);
 
     let warning = format!("a second cluster ({})", ready(&mut other, "cluster"));

@@ -32,6 +32,29 @@ impl SingleAgent {
         Self { address, process, dir }
     }
 
+    /// An agent without `--expect`, so its list may lack agents that [`join`](Self::join) with a vote.
+    pub(crate) fn start_open(ttl: &str) -> Self {
+        let [address] = free_addresses();
+        let args = ["agent", "--name", "single", "--listen", &address, "--discover", &address, "--ttl", ttl];
+        let dir = tempfile::tempdir().unwrap();
+        let process = Process::spawn(leasehold(&args).arg("--data-dir").arg(dir.path().join("data")));
+        let agent = Self { address, process, dir };
+
+        wait_for("the bootstrap", || (agent.output(&["init", "--holders-gone"]).code == 0).then_some(()));
+        wait_for("the agent", || agent.process.stdout().contains("ready ").then_some(()));
+        agent
+    }
+
+    /// Another member that is ready, with this data directory.
+    pub(crate) fn join(&self, name: &str, data_dir: &str) -> Process {
+        let [address] = free_addresses();
+        let list = format!("{},{address}", self.address);
+        let args = ["agent", "--name", name, "--listen", &address, "--join", &list, "--data-dir"];
+        let member = Process::spawn(leasehold(&args).arg(self.path(data_dir)));
+        wait_for("the member to start", || member.stdout().starts_with("ready ").then_some(()));
+        member
+    }
+
     #[cfg_attr(not(feature = "mcp"), expect(dead_code, reason = "only the tests of `mcp` use it"))]
     pub(crate) fn signal(&self, signal: Signal) {
         self.process.signal(signal);

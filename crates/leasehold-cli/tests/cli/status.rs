@@ -153,7 +153,18 @@ fn agent_that_is_joining_is_not_called_cut_off() {
     let member = &cluster.addresses()[0];
     // Nobody answers at the advertised address, so the agent stays in the middle of its join.
     let [listen, advertise] = free_addresses();
-    let args = ["agent", "--name", "new", "--listen", &listen, "--advertise", &advertise, "--join", member];
+    let args = [
+        "agent",
+        "--name",
+        "new",
+        "--listen",
+        &listen,
+        "--advertise",
+        &advertise,
+        "--join",
+        member,
+        "--learner-only",
+    ];
     let _agent =
         Process::spawn(leasehold(&args).args(NO_EARLIER_CLUSTER).arg("--data-dir").arg(cluster.path("new")));
     let status = wait_for("both agents", || {
@@ -165,42 +176,36 @@ fn agent_that_is_joining_is_not_called_cut_off() {
 }
 
 #[test]
-fn data_directory_without_a_majority_of_the_votes_gets_a_warning_and_is_ready() {
+fn agent_in_memory_says_why_it_does_not_vote_beside_data_directories() {
     let addresses = free_addresses::<3>();
-    let founder = &addresses[0];
+    let founders = addresses.join(",");
     let dir = tempfile::tempdir().unwrap();
     let start = |n: usize, flags: &[&str]| {
         let args = ["agent", "--name", ["a", "b", "c"][n], "--ttl-max", "2s", "--listen", &addresses[n]];
-        Process::spawn(leasehold(&args).args(["--founder", founder]).args(flags).current_dir(&dir))
+        Process::spawn(leasehold(&args).args(["--founder", &founders]).args(flags).current_dir(&dir))
     };
-    let status =
-        |args: &[&str]| Process::spawn(leasehold(args).args(["--connect", &addresses.join(",")])).wait();
-    let [_a, _b, c] = [start(0, &["--data-dir", "a"]), start(1, &[]), start(2, &[])];
-    wait_for("three voters", || status(&WAIT).stdout.contains("3 of 3 voters").then_some(()));
-
-    let warning = "\n! the cluster would not survive a power cut: it has 2 of 3 votes in memory";
-    assert_prints(&status(&WAIT), 0, warning);
-    assert_prints(&status(&["status"]), 0, warning);
+    let status = |args: &[&str]| Process::spawn(leasehold(args).args(["--connect", &founders])).wait();
+    let [_a, _b, c] = [start(0, &["--data-dir", "a"]), start(1, &["--data-dir", "b"]), start(2, &[])];
+    wait_for("the reason", || status(&["status"]).stderr.contains("have data directories").then_some(()));
 
     c.kill();
     let _c = start(2, &["--data-dir", "c"]);
-    let mended = status(&WAIT);
-    assert!(mended.code == 0 && !mended.stdout.contains("power cut"), "{mended:?}");
+    wait_for("three voters", || status(&WAIT).stdout.contains("3 of 3 voters").then_some(()));
 }
 
 #[test]
 fn stopped_server_that_keeps_its_vote_is_named_until_it_is_removed() {
-    let addresses = free_addresses::<4>();
+    let addresses = free_addresses::<3>();
     let replicas = Replicas::at(&addresses);
     let dir = tempfile::tempdir().unwrap();
     let start = |n: usize, flags: &[&str]| {
-        let args = ["agent", "--name", ["a", "b", "c", "d"][n], "--listen", &addresses[n]];
+        let args = ["agent", "--name", ["a", "b", "c"][n], "--listen", &addresses[n], "--voters-min", "3"];
         Process::spawn(
             replicas.command(&args).args(["--expect", "3", "--ttl-max", "2s"]).args(flags).current_dir(&dir),
         )
     };
     let server = start(0, &["--data-dir", "a"]);
-    let _others = [start(1, &["--data-dir", "b"]), start(2, &[]), start(3, &[])];
+    let _others = [start(1, &["--data-dir", "b"]), start(2, &["--data-dir", "c"])];
     assert_prints(&replicas.output(&WAIT), 0, "3 of 3 voters");
 
     server.signal(Signal::TERM);
@@ -210,7 +215,7 @@ fn stopped_server_that_keeps_its_vote_is_named_until_it_is_removed() {
 
     // The leader counts a member as reachable for a moment after its end.
     wait_for("the removal", || (replicas.output(&["remove", "a"]).code == 0).then_some(()));
-    wait_for("the vote to move", || says("2 of 3 votes in memory"));
+    wait_for("the end of the warning", || says("keeps its vote").is_none().then_some(()));
 }
 
 #[test]

@@ -14,25 +14,7 @@ use crate::{rpc::Introduction, types::limits::MEMBERS_MAX};
 /// Who an agent is, or why it didn't say so.
 pub(crate) type MeetResult = Result<Introduction, String>;
 
-pub(super) fn with_fixed_list(
-    contacts: &mut Contacts,
-    own: &Introduction,
-    calls: RoundCalls,
-    answers: Vec<MeetResult>,
-) -> Round {
-    let mut round = calls.round;
-    for (host, answer) in calls.hosts.into_iter().zip(answers) {
-        if calls.callers.contains(&host) {
-            contacts.note_answer(&host, false);
-        }
-        if !answer.as_ref().is_ok_and(|agent| is_same_member(own, agent)) {
-            add_listed(&mut round, host, answer);
-        }
-    }
-    round
-}
-
-pub(super) fn with_discovery(
+pub(super) fn sort(
     contacts: &mut Contacts,
     own: &Introduction,
     calls: RoundCalls,
@@ -113,7 +95,8 @@ fn add_contact(
             drop(round.agents.insert(host, agent))
         }
         // Beside a complete list, no decision waits for a contact.
-        _ if round.listing.is_complete() => {}
+        Ok(agent) if round.listing.is_complete() => drop(round.outsiders.insert(host, agent)),
+        Err(_) if round.listing.is_complete() => {}
         Ok(_) => drop(round.useless_hints.insert(host, Hindrance::OtherClusterName)),
         Err(reason) if contacts.was_member(&host) => drop(round.silent.insert(host, reason)),
         Err(reason) => drop(round.useless_hints.insert(host, Hindrance::Failed(reason))),

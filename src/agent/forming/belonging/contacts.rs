@@ -7,7 +7,7 @@
 //!
 //! | contact | field | is asked |
 //! | --- | --- | --- |
-//! | a hint: from the program, or a founder or a member to join beside those | `hints` | in turn, a limited number in each round |
+//! | a hint: from the program, or a member to join beside those | `hints` | in turn, a limited number in each round |
 //! | a member of the cluster that the agent has forgotten, or has in its data directory | `former_members` | until the agent is ready; beside a complete list only now and then, because a round waits for silent ones |
 //! | an agent that has called from another cluster | `callers` | once |
 //! | any of these that has answered as an agent of this fleet | `kin` | in every whole round, until it fails to answer |
@@ -37,7 +37,6 @@ use super::{
     Streak,
     reasons::Hindrance,
     round::{ListKind, Settling},
-    sampling::SAMPLE_SIZE,
 };
 use crate::{
     config::AddressKind,
@@ -82,8 +81,6 @@ pub(crate) struct Contacts {
     /// The cluster that the agent has forgotten, or for which it has given up its own.
     former_cluster: Option<ClusterId>,
     former_members: BTreeSet<String>,
-    /// With a fixed list: the position in `former_members` at which the next sample begins.
-    next_former_member: usize,
     /// When a round last asked the addresses that are probably silent.
     last_rare_turn: Option<Moment>,
     callers: BTreeSet<String>,
@@ -237,27 +234,12 @@ impl Contacts {
 
     /// Whether this round asks the addresses that are probably silent. If so, the rounds of the next [`RARE_INTERVAL`]
     /// leave them out.
-    pub(crate) fn is_rare_turn(&mut self, now: Moment) -> bool {
+    fn is_rare_turn(&mut self, now: Moment) -> bool {
         let is_due = self.last_rare_turn.is_none_or(|at| at > now || now.since(at) >= RARE_INTERVAL);
         if is_due {
             self.last_rare_turn = Some(now);
         }
         is_due
-    }
-
-    /// The former members, the callers, and the agents of this fleet that have answered.
-    pub(crate) fn beyond_hints(&self) -> BTreeSet<String> {
-        self.former_members.iter().chain(&self.callers).chain(&self.kin).cloned().collect()
-    }
-
-    /// Like [`beyond_hints`](Self::beyond_hints), but with only the next few former members. Each call moves on.
-    pub(super) fn next_beyond_hints(&mut self) -> BTreeSet<String> {
-        let count = self.former_members.len();
-        let former_members =
-            self.former_members.iter().cycle().skip(self.next_former_member).take(SAMPLE_SIZE);
-        let contacts = former_members.chain(&self.callers).chain(&self.kin).cloned().collect();
-        self.next_former_member = (self.next_former_member + SAMPLE_SIZE) % count.max(1);
-        contacts
     }
 
     /// Notes whether an agent of this fleet has answered at an address.

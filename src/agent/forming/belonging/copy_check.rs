@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{
     Context, Streak,
-    protocol::{Question, StoredCluster},
+    protocol::Question,
     reasons::{Hindrances, Wait, WaitFor},
     voters::Voters,
 };
@@ -33,7 +33,7 @@ pub(crate) struct Directory {
     pub(crate) has_log: bool,
     /// Whether the log has an entry for the lease table.
     pub(crate) has_commands: bool,
-    /// Whether the log lists other members. Without a log, whether the settings list other agents.
+    /// Whether the log lists other members. Without a log, there may be some.
     pub(crate) has_others: bool,
     pub(crate) voters: Voters,
 }
@@ -45,10 +45,6 @@ pub(crate) struct CheckAnswers {
     pub(crate) failures: Hindrances,
     /// The addresses of members that have become known meanwhile.
     pub(crate) unasked: BTreeSet<String>,
-    /// Whether a later generation of the cluster has refused the question.
-    pub(crate) is_outdated: bool,
-    /// With a fixed list: the cluster in the directory, if it is outdated.
-    pub(crate) outdated: Option<StoredCluster>,
 }
 
 pub(super) enum Judgement {
@@ -93,7 +89,7 @@ impl CopyCheck {
         // A new hint makes the check begin again. It must not put off the refusal of a copy for ever.
         self.asking.update(context.now, true);
         let Directory { has_log, has_started, has_others, .. } = self.directory;
-        let is_unused = !has_log && (!has_started || context.rules.fixed_membership);
+        let is_unused = !has_log && !has_started;
         if !is_unused && (has_others || !self.addresses.is_empty()) {
             Judgement::Ask
         } else if self.is_doubtful() {
@@ -111,7 +107,7 @@ impl CopyCheck {
         let has_waited =
             self.asking.length(context.now) >= context.rules.timing.election_timeout_max * PATIENCE_ELECTIONS;
         if self.is_doubtful() {
-            if !context.rules.fixed_membership && evidence.iter().any(|it| it.has_quorum) {
+            if evidence.iter().any(|it| it.has_quorum) {
                 return Judgement::OldCopy(self.forgotten.clone().unwrap_or_else(|| COPIED.to_owned()));
             }
             if has_waited {

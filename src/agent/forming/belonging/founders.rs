@@ -1,4 +1,4 @@
-//! [`Founders`]: the agents with discovery that form a cluster, and which of them vote.
+//! [`Founders`]: the agents that form a cluster, and which of them vote.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,10 +17,12 @@ pub(crate) struct Founders {
 }
 
 impl Founders {
-    /// This agent, and the others that can take part. An odd number of them votes, and this agent is one of those.
+    /// This agent, and the others that can take part. This agent is one of the voters, whose number is odd unless
+    /// `allows_even`.
     pub(super) fn choose(
         whole: WholeRound<'_>,
         voters_max: usize,
+        allows_even: bool,
         can_take_part: impl Fn(&str, &Introduction) -> bool,
     ) -> Self {
         let View { own, round } = whole.view();
@@ -28,15 +30,13 @@ impl Founders {
         let everybody = others.map(|(_, agent)| agent).chain([own]);
         let members = map_of(everybody.map(|agent| (agent.node, agent.member.clone())));
 
-        // Only a vote with a data directory survives a power cut.
-        let mut candidates: Vec<_> =
-            members.iter().filter(|(node, member)| **node != own.node && !member.learner_only).collect();
-        candidates.sort_by_key(|(_, member)| member.in_memory);
-
+        let candidates = members.iter().filter(|(node, member)| **node != own.node && !member.learner_only);
         let mut voters = vec![own.node];
-        voters.extend(candidates.into_iter().map(|(node, _)| *node));
-        let count = voters.len().min(voters_max);
-        voters.truncate(if count.is_multiple_of(2) { count.saturating_sub(1) } else { count });
+        voters.extend(candidates.map(|(node, _)| *node));
+        voters.truncate(voters_max);
+        if voters.len().is_multiple_of(2) && !allows_even {
+            voters.pop();
+        }
         Self { members, voters: voters.into_iter().collect() }
     }
 

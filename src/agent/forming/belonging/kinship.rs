@@ -46,17 +46,22 @@ fn cluster_name(agent: &Introduction) -> Option<&str> {
     agent.discover.iter().find_map(|name| name.strip_prefix(CLUSTER_NAME_PREFIX))
 }
 
+/// The names and addresses in the agent's complete lists, as its settings have them.
+pub(super) fn list_entries(agent: &Introduction) -> impl Iterator<Item = &String> {
+    agent.discover.iter().filter(|name| !name.starts_with(CLUSTER_NAME_PREFIX))
+}
+
 /// Whether this member has a complete list, and tells its hosts.
 pub(super) fn has_complete_list(member: &Introduction) -> bool {
     let tells_hosts = member.listed_hosts().is_some() || member.standing.is_some();
-    tells_hosts && member.discover.iter().any(|name| !name.starts_with(CLUSTER_NAME_PREFIX))
+    tells_hosts && list_entries(member).next().is_some()
 }
 
 /// Whether another agent is of this fleet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kinship {
     Same,
-    /// Nothing speaks against it: it lists this agent, has no discovery, or only one of the two has a cluster name.
+    /// Nothing speaks against it: it lists this agent, is a founder of release 0.2.0, or only one of the two has a cluster name.
     Possible,
     /// The agent has other names, and nothing is known about their hosts.
     Doubtful,
@@ -84,8 +89,6 @@ pub(crate) struct SeenCluster<'a> {
     pub(crate) verdict: Verdict,
     /// Whether the agent's own source of peers leads to one of the hosts.
     pub(crate) is_in_source: bool,
-    /// Whether it has a leader, and would still give way (`succession.rs`).
-    pub(crate) is_provisional: bool,
 }
 
 impl SeenCluster<'_> {
@@ -179,13 +182,10 @@ impl<'a> View<'a> {
                 hosts: Vec::new(),
                 verdict: self.verdict(known.id),
                 is_in_source: false,
-                is_provisional: false,
             });
             seen.hosts.insert(if known.has_leader { 0 } else { seen.hosts.len() }, host);
             seen.known.has_leader |= known.has_leader;
             seen.is_in_source |= !self.round.beyond_source.contains(host);
-            seen.is_provisional |= agent.standing.is_some_and(|it| it.is_provisional);
-            seen.is_provisional &= !seen.known.has_leader;
             seen.known.tokens_above = seen.known.tokens_above.max(known.tokens_above);
         }
         clusters.into_values().collect()
@@ -224,19 +224,12 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The clusters whose voters must be asked, too: an agent of this fleet vouches for them, and there is another cluster. Or this
-    /// agent has only hints, and knows no member that may vote. Those say whether the cluster relies on a complete list.
+    /// The clusters whose voters must be asked, too: an agent of this fleet vouches for them, and there is another cluster.
     pub(crate) fn contested(self) -> Vec<SeenCluster<'a>> {
         let own = self.own.cluster.map(|it| it.id);
         let mut clusters = self.clusters();
         let ids: BTreeSet<ClusterId> = clusters.iter().map(|it| it.known.id).chain(own).collect();
-        let never_votes =
-            |host: &&String| self.round.agents.get(*host).is_some_and(|it| it.member.learner_only);
-        clusters.retain(|it| {
-            let lacks_voter =
-                own.is_none() && !self.round.listing.is_complete() && it.hosts.iter().all(never_votes);
-            (ids.len() > 1 || lacks_voter) && Some(it.known.id) != own && it.can_take_over()
-        });
+        clusters.retain(|it| ids.len() > 1 && Some(it.known.id) != own && it.can_take_over());
         clusters
     }
 }

@@ -5,12 +5,11 @@
 //! (`fleet/older_leases.rs`).
 //!
 //! **Lost.** A member in memory that hears no leader asks whether a majority of the voters has ended (`voters.rs`).
-//! With discovery, so does a durable member whose log has no entry for the lease table. If the majority has ended, the
-//! member forgets its cluster, and starts again as if it had crashed. So there is only one way to form a cluster.
-//! `forming/bootstrap.rs` explains why that is safe, even if the decision is wrong. The member waits instead if durable
-//! voters may return.
+//! So does a durable member that has nothing to keep (`Context::can_forget`). If the majority has ended, the member
+//! forgets its cluster, and starts again as if it had crashed. So there is only one way to form a cluster.
+//! `forming/bootstrap.rs` explains why that is safe, even if the decision is wrong.
 //!
-//! **Refused.** The only member of a cluster stops when its fixed list leads to another cluster, for the reason in `opening.rs`.
+//! **Refused.** A trial stops when it meets a working cluster (`succession.rs`).
 //!
 //! An agent that has joined and has no log knows no voters. It has nothing to lose, and no cluster forms while it claims one. So it
 //! starts again as soon as all listed hosts have answered, and none is a member. It also does so after mere silence, but only after a
@@ -26,15 +25,13 @@ use super::{
     protocol::{
         Action, Event, LeaderContact, Loss, Meeting, Notice, Pause, Question, Report, RollCall, RunningNode,
     },
-    reasons::{Hindrance, StartRefusal, Wait, WaitFor},
     round::ListKind,
     succession::{self, OwnCluster, Recovery, RecoveryWatch},
     whole_round::WholeRound,
 };
 use crate::{
-    error::StartError,
     runtime::injected_bug::injected,
-    types::{ClusterId, Moment, map_of},
+    types::{ClusterId, Moment},
 };
 
 /// An agent that hears no leader for this many of the longest election timeouts asks the others whether they have ended.
@@ -51,14 +48,12 @@ const CONFLICT_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Another working cluster, which only an operator can end.
 struct Conflict {
     cluster: ClusterId,
-    verdict: Verdict,
     unseen: Streak,
     unlogged: Streak,
 }
 
 pub(super) struct MemberState {
     cluster: ClusterId,
-    pub(super) has_proposed_bootstrap: bool,
     last_message: Option<Moment>,
     has_heard_leader: bool,
     silence: Streak,
@@ -68,8 +63,6 @@ pub(super) struct MemberState {
     without_members: Streak,
     recovery: RecoveryWatch,
     conflict: Option<Conflict>,
-    /// Since a round has shown a provisional cluster.
-    provisional: Option<Streak>,
 }
 
 impl MemberState {
@@ -78,7 +71,6 @@ impl MemberState {
         begin_questions(context);
         Some(State::Member(Self {
             cluster,
-            has_proposed_bootstrap: false,
             last_message: None,
             has_heard_leader: false,
             silence: Streak::since(context.now),
@@ -86,21 +78,11 @@ impl MemberState {
             without_members: Streak::default(),
             recovery: RecoveryWatch::default(),
             conflict: None,
-            provisional: None,
         }))
     }
 
     pub(super) fn conflict(&self) -> Option<ClusterId> {
         self.conflict.as_ref().map(|conflict| conflict.cluster)
-    }
-
-    /// Whether the agent names its cluster to all agents in its settings, so that they can call back.
-    pub(super) fn knows_other_cluster(&self) -> bool {
-        self.conflict.is_some() || self.provisional.is_some()
-    }
-
-    pub(super) fn has_conflict_with_strangers(&self) -> bool {
-        self.conflict.as_ref().is_some_and(|conflict| conflict.verdict == Verdict::Strangers)
     }
 
     pub(super) fn handle(&mut self, context: &mut Context, event: Event) -> Transition {
@@ -123,10 +105,11 @@ impl MemberState {
         let view = View { own: &own, round: &round };
         let cluster =
             OwnCluster { id: self.cluster, last_token: node.last_token.or(context.stance.stored_token) };
-        if let Some(error) = self.refuse_only_member(context, view, &node) {
+        note_role(context, view, &node);
+        if let Some(error) = succession::refuse_trial(view, cluster) {
             return context.fail(error);
         }
-        self.note_conflict(context, view, &node);
+        self.note_conflict(context, view, cluster, &node);
 
         // A sample that shows another cluster is repeated as a whole round, and never comes here.
         let Some(whole) = WholeRound::of(view) else {
@@ -136,21 +119,9 @@ impl MemberState {
             return None;
         };
 
-        // The larger tokens win. Only if no newer cluster has a leader, a provisional one gives way to an older one.
-        // The first rule needs a cluster that is known to be of this fleet. So it doesn't apply with a fixed list: such
-        // an agent has no discovery name by which it could know that (`kinship.rs`).
+        // The larger tokens win.
         let newer = newer_clusters(view, cluster, &node);
-        let mut loss = succession::replacement(&newer).or_else(|| self.give_way(context, view, &node));
-        if context.rules.is_durable
-            && succession::has_outlived_founders(context, view, self.cluster, &node.voters)
-        {
-            loss = loss.or(Some(Loss::MajorityEnded));
-        }
-
-        self.provisional.take_if(|seen| seen.length(context.now) >= CONFLICT_MEMORY);
-        if newer.iter().any(|seen| seen.is_provisional) {
-            self.provisional = Some(Streak::since(context.now));
-        }
+        let mut loss = succession::replacement(view, &newer, self.cluster);
 
         // Each cluster that may follow this one must wait for its leases.
         let mut reports = if loss.is_none() && node.has_leader {
@@ -165,14 +136,13 @@ impl MemberState {
         // A recovery comes last, because it replaces only a cluster that has long had no leader.
         if let Recovery::Follow(recovered, report) =
             self.recovery.judge(context, whole, cluster, &node.voters)
-            && !context.rules.fixed_membership
         {
             loss = loss.or(Some(recovered));
             reports.push(report);
         }
 
         if let Some(loss) = loss {
-            // No fixed list may lead to the next cluster.
+            // The list may not lead to the next cluster.
             let successor = loss.successor().into_iter().flat_map(|successor| view.members_of(successor));
             let successor = successor.map(|(host, _)| host.clone());
             context.contacts.remember(None, node.members.into_iter().chain(successor));
@@ -186,67 +156,21 @@ impl MemberState {
         None
     }
 
-    /// The rule for a provisional cluster.
-    fn give_way(&self, context: &mut Context, view: View<'_>, node: &RunningNode) -> Option<Loss> {
-        if !context.stance.may_give_way {
-            return None;
-        }
-
-        // Others may give up for this cluster once its bootstrap entry is committed. Only the leader knows that none is under way.
-        // The last founders can elect no leader when the others have given way, and so can commit nothing.
-        let may_be_bootstrapped = node.has_commands || self.has_proposed_bootstrap;
-        if may_be_bootstrapped || !node.is_leader && !node.voters.have_left_in(view) {
-            return None;
-        }
-
-        let working = succession::newest_working_cluster(context, view, self.cluster)?.known;
-        let tokens_above = working.tokens_above?;
-
-        // Storage may have seen the same token as this agent, and would refuse the other cluster's. Then only this one is of use.
-        let has_seen_later_token =
-            node.seen_token.is_some_and(|seen| seen.unix_ms() > tokens_above.unix_ms());
-        if has_seen_later_token {
-            context.stance.may_give_way = false;
-            return None;
-        }
-
-        Some(Loss::GaveWay(working.id))
-    }
-
-    /// The error that the start would have given, if the other cluster had answered then (`opening.rs`).
-    fn refuse_only_member(
-        &self,
-        context: &Context,
-        view: View<'_>,
-        node: &RunningNode,
-    ) -> Option<StartError> {
-        // An agent that catches up also sees the membership from a time when its cluster had one member.
-        let is_alone = node.is_leader && node.members.len() == 1;
-        if !is_alone || !context.rules.is_durable || context.rules.has_discovery() {
-            return None;
-        }
-
-        let listed = succession::listed_unrelated_clusters(view, self.cluster);
-        let working = listed.iter().find(|seen| seen.known.has_leader)?;
-        let refusal = StartRefusal::OnlyMember { own: self.cluster, hosts: working.addresses() };
-        Some(refusal.into_error(working.known.id))
-    }
-
-    /// Rival generations never end each other. Nor do two clusters with fixed lists, which may be of two fleets.
-    fn note_conflict(&mut self, context: &mut Context, view: View<'_>, node: &RunningNode) {
+    /// Rival generations never end each other. Nor do two clusters whose lists lack each other (`succession.rs`).
+    fn note_conflict(&mut self, context: &mut Context, view: View<'_>, own: OwnCluster, node: &RunningNode) {
         let now = context.now;
-        let is_rival = |it: &&SeenCluster<'_>| it.known.id.has_same_origin(self.cluster);
-        let mut others = succession::other_clusters(view, self.cluster);
+        let is_rival = |it: &&SeenCluster<'_>| it.known.id.has_same_origin(own.id);
+        let stays_beside = |it: &&SeenCluster<'_>| {
+            if succession::is_newer(&it.known, own) {
+                it.can_take_over() && !succession::may_replace(view, it, own.id)
+            } else {
+                it.can_take_over() && succession::is_spared(view, it)
+            }
+        };
 
-        // An only member in memory goes on, because its cluster can only be a real one that has shrunk.
-        if !context.rules.has_discovery() && node.members.len() == 1 {
-            others.extend(succession::listed_unrelated_clusters(view, self.cluster));
-        }
-
+        let others = succession::other_clusters(view, own.id);
         let working = others.iter().filter(|it| it.known.has_leader && node.has_leader);
-        let Some(other) =
-            working.filter(|it| is_rival(it) || !context.rules.has_discovery()).max_by_key(is_rival)
-        else {
+        let Some(other) = working.filter(|it| is_rival(it) || stays_beside(it)).max_by_key(is_rival) else {
             self.conflict.take_if(|it| it.unseen.length(now) >= CONFLICT_MEMORY);
             return;
         };
@@ -258,18 +182,13 @@ impl MemberState {
                 other: cluster,
                 hosts: other.addresses(),
             }));
-            Conflict {
-                cluster,
-                verdict: other.verdict,
-                unseen: Streak::default(),
-                unlogged: Streak::since(now),
-            }
+            Conflict { cluster, unseen: Streak::default(), unlogged: Streak::since(now) }
         });
         conflict.unseen = Streak::since(now);
     }
 
     fn handle_leader_contact(&mut self, context: &mut Context, contact: &LeaderContact) {
-        if !context.rules.can_forget(contact.has_commands) {
+        if !context.can_forget(contact.has_commands, contact.are_voters_in_memory) {
             context.stance.may_forget = false;
             return;
         }
@@ -307,13 +226,9 @@ impl MemberState {
         let pauses = u32::try_from(roll_call.unasked / UNASKED_PER_PAUSE).unwrap_or(0);
         self.next_roll_call = self.next_roll_call.max(self.silence.length(context.now) + pause * pauses);
 
-        if !self.seems_lost(context, &roll_call) || !context.rules.can_forget(roll_call.node.has_commands) {
-            context.ask(Pause::For(pause), Question::LeaderContact);
-            return None;
-        }
-
-        if let Some(wait) = wait_for_durable_voters(&roll_call) {
-            context.act(Action::Wait(wait));
+        let can_forget =
+            context.can_forget(roll_call.node.has_commands, roll_call.voters.are_mostly_in_memory());
+        if !self.seems_lost(context, &roll_call) || !can_forget {
             context.ask(Pause::For(pause), Question::LeaderContact);
             return None;
         }
@@ -336,7 +251,6 @@ impl MemberState {
             return context.start_over(Loss::NeverFormed);
         }
 
-        // Only an agent in memory can forget a cluster whose log has entries for the lease table.
         context.survived = Some(voters);
         context.contacts.remember(Some(self.cluster), node.members);
         context.start_over(Loss::MajorityEnded)
@@ -359,22 +273,14 @@ impl MemberState {
     }
 }
 
-/// While this agent keeps its cluster, the fleet can form no second one. `voters.rs` says why that matters.
-fn wait_for_durable_voters(roll_call: &RollCall) -> Option<Wait> {
-    // An agent that never votes can't help to form a cluster, so it needn't wait. Nor need an agent whose log has no
-    // entry for the lease table: its cluster may never have got going.
-    if roll_call.is_learner_only || !roll_call.node.has_commands {
-        return None;
-    }
+/// Updates what the agent tells others about its place in the cluster.
+fn note_role(context: &mut Context, view: View<'_>, node: &RunningNode) {
+    context.stance.has_vote = node.voters.members.contains_key(&view.own.node);
 
-    let awaited = roll_call.voters.awaited(&roll_call.sightings);
-    if awaited.is_empty() {
-        return None;
+    // An agent that catches up also sees the membership from a time when its cluster had one member.
+    if node.has_leader {
+        context.stance.is_only_member = context.rules.is_durable && node.is_leader && node.members.len() == 1;
     }
-    let hosts = awaited
-        .iter()
-        .map(|voter| (voter.addr.clone(), Hindrance::AbsentVoter { name: voter.agent.clone() }));
-    Some(WaitFor::DurableVoters.at(map_of(hosts)))
 }
 
 /// A cluster that is in use and has no token yet will start above the present time, so none is newer.
@@ -402,10 +308,8 @@ fn reports_to_possible_successors(
     let interval = succession::report_interval(context);
     let mut reports = Vec::new();
     for seen in newer {
-        // That cluster may be of another fleet, and only have the former address of a member. But founders at an
-        // address of a fixed list are about to give way.
-        let gives_way = seen.is_provisional && !context.rules.has_discovery();
-        if seen.verdict == Verdict::Plausible && !gives_way {
+        // That cluster may be of another fleet, and only have the former address of a member.
+        if seen.verdict == Verdict::Plausible {
             continue;
         }
         // A cluster without a leader may get one before the next report, and this one may grant its first lease until then.

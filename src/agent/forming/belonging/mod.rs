@@ -7,8 +7,8 @@
 //! | --- | --- |
 //! | `protocol.rs`, `reasons.rs` | the events and actions; why an agent waits |
 //! | `opening.rs`, `copy_check.rs` | the state before a node exists: may the data directory go on? |
-//! | `seeking.rs`, `newcomer.rs`, `founders.rs` | the state without a cluster, with discovery: join one, form one, or wait |
-//! | `joining.rs` | the same with fixed addresses; the agreement of founders |
+//! | `seeking.rs`, `newcomer.rs`, `founders.rs` | the state without a cluster: join one, form one, or wait |
+//! | `coverage.rs` | whether the lists and the storage of the agents that may vote fit together |
 //! | `member.rs`, `voters.rs` | the state with a running node; whether a majority of the voters has ended |
 //! | `succession.rs` | which of two clusters goes on |
 //! | `round_calls.rs`, `contacts.rs`, `sampling.rs` | whom to ask |
@@ -23,8 +23,8 @@
 mod answers;
 pub(in crate::agent) mod contacts;
 pub(in crate::agent) mod copy_check;
+mod coverage;
 pub(in crate::agent) mod founders;
-mod joining;
 pub(in crate::agent) mod kinship;
 mod listed;
 mod member;
@@ -47,14 +47,12 @@ use std::{collections::BTreeSet, time::Duration};
 use self::{
     answers::MeetResult,
     contacts::Contacts,
-    joining::Joining,
     kinship::{SeenCluster, View},
     listed::Readiness,
     member::MemberState,
-    newcomer::Founding,
     opening::Opening,
     protocol::{Action, Event, Loss, Meeting, Pause, Question, Report},
-    reasons::{Hindrance, Hindrances, StartRefusal, failed},
+    reasons::{Hindrance, Hindrances, failed},
     rollout::RolloutGate,
     round::{ListKind, Round},
     round_calls::{Members, RoundCalls, Situation},
@@ -68,8 +66,7 @@ use crate::{
     config::Timing,
     error::StartError,
     rpc::Introduction,
-    runtime::injected_bug::injected,
-    types::{ClusterId, Moment, Token, limits::FOUNDERS_MAX},
+    types::{ClusterId, Moment, Token},
 };
 
 /// Rounds are whole for this many of the longest election timeouts after one has shown a doubtful cluster. It may miss some answers.
@@ -79,13 +76,12 @@ const DOUBT_ELECTIONS: u32 = 20;
 #[derive(Debug, Default)]
 pub(crate) struct Rules {
     pub(crate) list: ListKind,
-    /// The founders, or the members to join. Without this agent.
-    pub(crate) fixed_addresses: Vec<String>,
-    pub(crate) founding: Founding,
+    /// The members to join that the settings name beside hints. Without this agent.
+    pub(crate) members_to_join: Vec<String>,
     pub(crate) is_durable: bool,
-    pub(crate) skips_bootstrap_wait: bool,
-    pub(crate) fixed_membership: bool,
     pub(crate) voters_max: usize,
+    /// Whether a new cluster may have an even number of voters.
+    pub(crate) allows_even_voters: bool,
     pub(crate) timing: Timing,
     /// For messages: the complete lists.
     pub(crate) list_name: String,
@@ -94,35 +90,17 @@ pub(crate) struct Rules {
 }
 
 impl Rules {
-    fn has_discovery(&self) -> bool {
-        self.list != ListKind::Fixed
-    }
-
-    /// Whether it is a fixed list that needs no samples.
-    fn has_short_list(&self) -> bool {
-        !self.has_discovery() && self.fixed_addresses.len() <= FOUNDERS_MAX
-    }
-
-    /// The founders and the members to join that have not answered in this round, and why.
-    fn silent_in_settings(&self, round: &Round) -> Hindrances {
+    /// The hosts and names that must answer before a cluster forms or an only member goes on, and have not. Hints needn't.
+    fn missing_answers(&self, round: &Round) -> Hindrances {
         let mut silent = failed(&round.silent);
-        silent.extend(round.useless_hints.clone());
-        silent.retain(|host, _| self.fixed_addresses.contains(host));
+        if round.listing.is_complete() {
+            silent.retain(|host, _| round.hosts.contains(host) || round.listing.secondary.contains(host));
+            silent.extend(failed(&round.listing.failures));
+        } else {
+            silent.extend(round.useless_hints.clone());
+            silent.retain(|host, _| self.members_to_join.contains(host));
+        }
         silent
-    }
-
-    /// Whether a cluster that this agent forms gives way during its bootstrap wait (`succession.rs`).
-    fn forms_provisional_clusters(&self) -> bool {
-        injected!(NewClusterNeverGivesWay => return false);
-        self.founding == Founding::AsFounder && !self.skips_bootstrap_wait
-    }
-
-    /// Whether a member has nothing of its cluster that must survive it. That is so until its data directory has an entry for
-    /// the lease table: its cluster may never have got going, and it has helped to grant nothing. But a durable founder with
-    /// a fixed list keeps its promise.
-    fn can_forget(&self, has_commands: bool) -> bool {
-        let keeps_promise = !self.has_discovery() && self.founding == Founding::AsFounder;
-        !self.is_durable || !keeps_promise && !has_commands
     }
 }
 
@@ -133,15 +111,15 @@ pub(crate) struct Stance {
     pub(crate) readiness: Readiness,
     /// The last token in the data directory, for the time before the replica has it.
     pub(crate) stored_token: Option<Token>,
-    /// Whether it may forget its cluster, because it hears no leader, and has nothing of it on a disk. It may still
-    /// decide to wait, as for durable voters (`voters.rs`).
+    /// Whether it may forget its cluster, because it hears no leader, and has nothing of it that must survive.
     pub(crate) may_forget: bool,
-    /// Whether this founder has hints, and must first find out whether they lead to a cluster.
-    pub(crate) looks_for_cluster: bool,
     /// See [`Standing::is_forming`](crate::rpc::Standing::is_forming).
     pub(crate) is_forming: bool,
-    /// Whether its cluster is provisional until it has a token (`succession.rs`).
-    pub(crate) may_give_way: bool,
+    /// Whether it is a voter, in its data directory or in the last round. It stays one although its settings say
+    /// `learner_only`, so it doesn't tell those.
+    pub(crate) has_vote: bool,
+    /// See [`Introduction::is_only_member`].
+    pub(crate) is_only_member: bool,
 }
 
 enum State {
@@ -149,7 +127,6 @@ enum State {
     Idle,
     Opening(Opening),
     Seeking(Seeking),
-    Joining(Joining),
     Member(MemberState),
     /// Until the next node.
     GivenUp(Loss),
@@ -224,16 +201,13 @@ impl Belonging {
                 context.act(Action::GiveUp(*loss));
                 None
             }
-            (_, Event::Superseded(cluster)) if context.rules.fixed_membership => {
-                context.fail(StartRefusal::Superseded.into_error(cluster))
-            }
-            (_, Event::Superseded(_)) => context.start_over(Loss::OldCopy),
-            (State::Idle, Event::Recovered(commitment)) => Joining::enter(context, commitment),
+            (_, Event::Superseded) => context.start_over(Loss::OldCopy),
+            (State::Idle, Event::Recovered { is_member: true }) => context.proceed(),
+            (State::Idle, Event::Recovered { is_member: false }) => Seeking::enter(context),
             (State::Idle, Event::Running(cluster)) => MemberState::enter(context, cluster),
             (State::Idle, _) => None,
             (State::Opening(state), event) => state.handle(context, event),
             (State::Seeking(state), event) => state.handle(context, event),
-            (State::Joining(state), event) => state.handle(context, event),
             (State::Member(state), event) => state.handle(context, event),
         };
         if let Some(next) = next {
@@ -255,18 +229,6 @@ impl Belonging {
         if matches!(self.state, State::Idle | State::Member(_)) {
             self.context.survived = None;
             self.context.contacts.remember(None, []);
-        }
-    }
-
-    /// The node leads, and wants to propose the bootstrap entry. Returns whether it may. Then it gives way to no older cluster any more.
-    pub(crate) fn handle_first_grant(&mut self) -> bool {
-        match &mut self.state {
-            State::Member(state) => {
-                state.has_proposed_bootstrap = true;
-                true
-            }
-            State::Idle => !self.context.stance.may_give_way,
-            _ => false,
         }
     }
 
@@ -295,33 +257,26 @@ impl Belonging {
     pub(crate) fn begin_round(&mut self, now: Moment, situation: Situation) -> RoundCalls {
         self.context.now = now;
         let asker = self.asker(situation.members.as_ref());
-        let knows_other_cluster = matches!(&self.state, State::Member(state) if state.knows_other_cluster());
-        let mut calls = round_calls::choose(&mut self.context, situation, asker, knows_other_cluster);
 
-        // A fleet calls back whoever names another cluster, and would give up for the larger tokens of an agent that was tried alone.
-        let may_be_trial = match &self.state {
-            State::Opening(state) => state.is_alone_with_list && !self.context.rules.has_discovery(),
-            State::Member(state) => state.has_conflict_with_strangers(),
-            _ => false,
-        };
-        if may_be_trial {
-            calls.unnamed.clone_from(&calls.hosts);
+        // A stored voter that the list lacks must not slip in between two of its turns (`coverage.rs`).
+        if matches!(&self.state, State::Opening(state) if state.needs_whole_round()) {
+            self.context.contacts.repeat_rare_turn();
         }
-        calls
+        round_calls::choose(&mut self.context, situation, asker)
     }
 
     /// `None` if the round must be whole. `sampling.rs` has the reasons.
     fn asker(&self, members: Option<&Members>) -> Option<Asker> {
         let Context { rules, sampler, now, .. } = &self.context;
         let doubt_memory = rules.timing.election_timeout_max * DOUBT_ELECTIONS;
-        if rules.has_short_list() || self.last_doubt.is_some_and(|at| now.since(at) < doubt_memory) {
+        if self.last_doubt.is_some_and(|at| now.since(at) < doubt_memory) {
             return None;
         }
 
         match (&self.state, members) {
             (State::Opening(state), _) if state.needs_whole_round() => None,
             (State::Opening(state), _) if state.is_unlisted => Some(Asker::Unlisted),
-            (State::Seeking(_), _) if rules.founding == Founding::AsFounder || sampler.is_whole() => None,
+            (State::Seeking(_), _) if sampler.is_whole() => None,
             (_, None) => Some(Asker::Newcomer),
             (_, Some(members)) if members.has_leader() && members.is_leader => None,
             (_, Some(members)) if members.has_leader() || members.is_in_election() => Some(Asker::Follower),
@@ -339,13 +294,9 @@ impl Belonging {
         answers: Vec<MeetResult>,
         late: &BTreeSet<String>,
     ) -> Round {
-        let Context { rules, contacts, sampler, now, .. } = &mut self.context;
+        let Context { contacts, sampler, now, .. } = &mut self.context;
         sampler.note_answers(*now, &calls.hosts, &answers, late);
-        let round = if rules.has_discovery() {
-            answers::with_discovery(contacts, own, calls, answers)
-        } else {
-            answers::with_fixed_list(contacts, own, calls, answers)
-        };
+        let round = answers::sort(contacts, own, calls, answers);
         sampler.note_round(&round);
         round
     }
@@ -409,13 +360,8 @@ impl Belonging {
         voters: &Voters,
         members: &[String],
     ) -> BTreeSet<String> {
-        let Context { rules, sampler, .. } = &self.context;
-        if rules.has_short_list() || hosts.len() <= SAMPLE_SIZE {
-            return hosts.clone();
-        }
-
-        // No round has shown where the cluster is that this agent has just joined.
-        if !rules.has_discovery() && members.is_empty() {
+        let sampler = &self.context.sampler;
+        if hosts.len() <= SAMPLE_SIZE {
             return hosts.clone();
         }
 
@@ -425,11 +371,6 @@ impl Belonging {
             hosts.iter().filter(|host| sampler.name_at(host).is_some_and(|name| names.contains(name)));
         let new_hosts = hosts.iter().filter(|host| !members.is_empty() && !members.contains(host));
         namesakes.chain(new_hosts.take(SAMPLE_SIZE)).cloned().chain(sampler.likeliest(hosts)).collect()
-    }
-
-    /// Chooses the hosts for [`Question::ContactStatuses`].
-    pub(crate) fn next_contacts(&mut self) -> BTreeSet<String> {
-        self.context.contacts.next_beyond_hints()
     }
 
     /// An agent has asked who this one is.
@@ -463,6 +404,13 @@ impl Belonging {
 }
 
 impl Context {
+    /// Whether a member has nothing of its cluster that must survive it. A data directory has something from its first entry
+    /// for the lease table on: before, its cluster may never have got going. But a learner's directory can't bring voters in
+    /// memory back, and would only keep them from forming the next cluster.
+    fn can_forget(&self, has_commands: bool, are_voters_in_memory: bool) -> bool {
+        !self.rules.is_durable || !has_commands || are_voters_in_memory && !self.stance.has_vote
+    }
+
     fn act(&mut self, action: Action) {
         self.actions.push(action);
     }

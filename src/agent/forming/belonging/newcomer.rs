@@ -1,4 +1,4 @@
-//! What an agent with discovery and without a cluster does next. It gets the answers of one round.
+//! What an agent without a cluster does next. It gets the answers of one round.
 //!
 //! Such an agent can't tell "there is no cluster" from "I can't reach the cluster". So no timeout ever forms one. It forms:
 //!
@@ -10,7 +10,7 @@
 //! - **by command,** with any number of agents, on the same conditions for the listed hosts. The agent that got the command is the
 //!   coordinator.
 //!
-//! With only hints, nothing is listed, so a cluster forms only by command, or by founders. Both wait until the hints of every peer that
+//! With only hints, nothing is listed, so a cluster forms only by command. That waits until the hints of every peer that
 //! answers have settled, and none of them knows of a cluster. A silent hint blocks nothing, but a silent member to join does.
 //!
 //! Then the promises of `forming/bootstrap.rs` decide. Every agent that took part promises, also those that won't vote.
@@ -30,8 +30,8 @@
 //! for that long. Its tokens start above the present time (`fleet/first_token.rs`).
 //!
 //! An older cluster can also return, with a majority of its data directories. Its members ask the listed agents before they vote
-//! (`opening.rs`). So it is assumed as well that a member of the newer cluster answers them then. Agents in memory may all be gone by
-//! then, so they keep the older cluster while its durable voters may return (`voters.rs`).
+//! (`opening.rs`). So it is assumed as well that a member of the newer cluster answers them then. `coverage.rs` keeps
+//! agents from voting that a list lacks, or whose storage is of the other kind.
 //!
 //! If each answer of the name service has only some of the hosts, the listing is the union of many answers of many agents
 //! (`fleet/answers.rs`). Then the assumption is only probable.
@@ -46,10 +46,11 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use super::{
+    coverage,
     founders::Founders,
     kinship::{Kinship, SeenCluster, Verdict, View, has_complete_list, share_a_name},
     reasons::{Hindrance, Hindrances, Wait, WaitFor, failed},
-    succession::{OwnCluster, is_newer, members_of, strays, wait_for_provisional},
+    succession::{OwnCluster, is_newer, members_of, strays},
     voters::Voters,
     whole_round::WholeRound,
 };
@@ -61,7 +62,8 @@ use crate::{
     types::{ClusterId, NodeId, map_of},
 };
 
-/// A cluster forms by itself when no host has been added for this long. That gives each agent several answers.
+/// A cluster forms by itself when no host has been added for this long. That gives each agent several answers. Plain
+/// addresses need none.
 pub(crate) const STEADY_TIME: Duration = Duration::from_secs(1);
 /// The same if the answers have only some of the hosts.
 pub(crate) const STEADY_TIME_WITH_CAPPED_ANSWERS: Duration = Duration::from_secs(5);
@@ -72,8 +74,6 @@ const SURVIVOR_TURN: Duration = Duration::from_secs(1);
 #[derive(Debug, PartialEq)]
 pub(crate) enum Decision {
     Wait(Wait),
-    /// It talks to the other founders.
-    Found,
     /// It asks these agents for their promises.
     Form(Founders),
     /// It joins the cluster of the agent at this host.
@@ -83,28 +83,19 @@ pub(crate) enum Decision {
     },
 }
 
-/// Whether the settings name founders.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum Founding {
-    #[default]
-    WithoutFounders,
-    AsFounder,
-    ByOthers,
-}
-
 /// An agent without a cluster, and what it has learned.
 pub(crate) struct Newcomer<'a> {
     pub(crate) view: View<'a>,
     pub(crate) voters_max: usize,
+    pub(crate) allows_even_voters: bool,
     /// Whether an operator has told this agent to form a cluster.
     pub(crate) is_commanded: bool,
     /// The time since a round had a host that the one before had not.
     pub(crate) steady_for: Duration,
     /// The voters of the cluster that this agent has forgotten.
     pub(crate) survived: Option<&'a Voters>,
-    pub(crate) founding: Founding,
-    /// The members to join in the settings that have not answered.
-    pub(crate) silent_in_settings: Hindrances,
+    /// The listed hosts and names, or the members to join beside hints, that have not answered.
+    pub(crate) missing_answers: Hindrances,
     /// From where a member of any cluster calls this agent, and its description.
     pub(crate) caller: Option<(String, Hindrance)>,
 }
@@ -115,13 +106,12 @@ impl Newcomer<'_> {
             return decision;
         }
 
-        let wait = match self.founding {
-            Founding::WithoutFounders if self.is_commanded => self.wait_to_form_by_command(),
-            Founding::WithoutFounders => self.wait_to_form_by_itself(),
-            // A hint that is still on its way may lead to a cluster.
-            Founding::AsFounder => self.view.round.wait_for_hints(),
-            Founding::ByOthers => Some(WaitFor::ClusterOfFounders.at(self.missing_agents())),
-        };
+        // An agent that isn't ready doesn't tell its hosts, and blocks the cluster anyway.
+        let others =
+            self.view.round.agents.iter().filter(|(host, agent)| self.obstacle(host, agent).is_none());
+        let wait = coverage::wait_to_form(self.view, others).or_else(|| {
+            if self.is_commanded { self.wait_to_form_by_command() } else { self.wait_to_form_by_itself() }
+        });
         if let Some(wait) = wait {
             let wait = if self.caller.is_some() { self.wait_for_caller(Some(wait)) } else { wait };
             return Decision::Wait(wait);
@@ -136,18 +126,12 @@ impl Newcomer<'_> {
 
     /// The only way to a new cluster. No answer of the round speaks against one.
     fn form(&self, whole: WholeRound<'_>) -> Decision {
-        let is_founder = self.founding == Founding::AsFounder;
-
         // A complete list may have an address that a member of another fleet had, and that fleet calls it for minutes.
-        let ignores_caller = !is_founder && self.view.round.listing.is_complete();
-        if self.caller.is_some() && !ignores_caller {
+        if self.caller.is_some() && !self.view.round.listing.is_complete() {
             return Decision::Wait(self.wait_for_caller(None));
         }
 
-        if is_founder {
-            return Decision::Found;
-        }
-        Decision::Form(Founders::choose(whole, self.voters_max, |host, agent| {
+        Decision::Form(Founders::choose(whole, self.voters_max, self.allows_even_voters, |host, agent| {
             self.obstacle(host, agent).is_none()
         }))
     }
@@ -177,21 +161,6 @@ impl Newcomer<'_> {
             && self.view.round.wait_for_hints().is_none()
     }
 
-    /// Why this agent can't join this cluster: that one relies on a complete list, which lacks this agent.
-    fn wait_for_listing(&self, cluster: ClusterId) -> Option<Wait> {
-        let View { own, round } = self.view;
-        let relies_on_list =
-            |it: &&Introduction| it.expect.is_some() && it.cluster.is_some_and(|it| it.id == cluster);
-        let mut members = round.agents.values().chain(&round.witnesses).filter(relies_on_list);
-        let is_listed = members.clone().any(|member| member.lists(&own.member.addr));
-        if round.listing.is_complete() || is_listed || own.member.learner_only {
-            return None;
-        }
-
-        let host = members.next()?.member.addr.clone();
-        Some(WaitFor::PlaceInClustersList.at(map_of([(host, Hindrance::ListLacksThisAgent)])))
-    }
-
     /// Joins the newest cluster of this fleet that has a leader. Waits for one that has none.
     fn existing_cluster(&self) -> Option<Decision> {
         let clusters = self.possible_clusters();
@@ -199,18 +168,14 @@ impl Newcomer<'_> {
             return None;
         }
 
-        // Only an operator can choose between rivals, and a provisional cluster may still give way.
+        // Only an operator can choose between rivals.
         if has_rivals(&clusters) {
             return Some(Decision::Wait(WaitFor::EndOfRivals.at(members_of(&clusters))));
         }
-        if let Some(wait) = wait_for_provisional(&clusters) {
-            return Some(Decision::Wait(wait));
-        }
 
         Some(match self.cluster_to_join(&clusters) {
-            Some((host, cluster)) => {
-                self.wait_for_listing(cluster).map_or(Decision::Join { host, cluster }, Decision::Wait)
-            }
+            Some((host, cluster)) => coverage::wait_to_join(self.view, cluster)
+                .map_or(Decision::Join { host, cluster }, Decision::Wait),
             None => Decision::Wait(self.wait_for_leader(clusters)),
         })
     }
@@ -325,7 +290,13 @@ impl Newcomer<'_> {
 
         // A host that only others list shows that an answer is not the whole list.
         let lacks_hosts = round.listing.is_capped || !round.hosts.is_subset(&round.listing.hosts);
-        let steady_time = if lacks_hosts { STEADY_TIME_WITH_CAPPED_ANSWERS } else { STEADY_TIME };
+        let steady_time = if lacks_hosts {
+            STEADY_TIME_WITH_CAPPED_ANSWERS
+        } else if round.listing.is_plain {
+            Duration::ZERO
+        } else {
+            STEADY_TIME
+        };
         let steady_time = match (place, voting.first()) {
             (Some(0), _) if found >= expect => steady_time,
             (_, Some((first, _))) if found >= expect => {
@@ -369,7 +340,7 @@ impl Newcomer<'_> {
         injected!(FormsAfterTimeout => if self.is_commanded { return Hindrances::new() });
         let View { own, round } = self.view;
         if !round.listing.is_complete() {
-            return self.silent_in_settings.clone();
+            return self.missing_answers.clone();
         }
 
         let mut failures = failed(&round.listing.failures);

@@ -1,16 +1,16 @@
-//! [`Opening`]: the state of a node that doesn't vote yet. The agent answers other agents, and goes on when three
+//! [`Opening`]: the state of a node that doesn't vote yet. The agent answers other agents, and goes on when four
 //! things hold.
 //!
 //! 1. **The agent knows its address.** A complete list must have it. If agents that the list hides could vote, the
-//!    listed ones could form a second cluster beside them. Hints form no cluster, so they needn't.
+//!    listed ones could form a second cluster beside them. Hints form no cluster, so they needn't. Plain addresses never
+//!    change, so the start fails if they lack the agent.
 //! 2. **The cluster in its data directory is still that of the fleet** (`succession.rs`). With a majority of old directories, a replaced
 //!    cluster would grant again. So hints must have settled, unless a member of the stored cluster hears a leader. A recovery that has
 //!    never led is not the fleet's cluster while an earlier generation has a leader.
-//! 3. **The directory is no old copy** (`copy_check.rs`).
+//! 3. **The lists of the stored cluster cover its candidates** (`coverage.rs`).
+//! 4. **The directory is no old copy** (`copy_check.rs`).
 //!
-//! The third may take any time, so the rounds for the second go on beside it, and one more follows a wait. A fixed list
-//! needs no round unless the directory is such a recovery, most voters are in memory, or a later generation has refused
-//! the check.
+//! The last may take any time, so the rounds for the others go on beside it, and one more follows a wait.
 //!
 //! # When all agents start at once
 //!
@@ -23,6 +23,7 @@
 //! | all have one cluster | no round shows an obstacle; they check each other for old copies, and elect a leader |
 //! | a has a newer cluster | b and c wait although they are a majority of theirs, and give it up when the newer one has a leader |
 //! | a has a disaster recovery | a starts, because no old member runs; b and c wait, and then follow it (`succession.rs`) |
+//! | a has the directory of a trial | b and c go on; a waits, and refuses to start when they have a leader |
 //!
 //! **Invariant: an agent doesn't begin to vote in its stored cluster while it sees a cluster that may have replaced
 //! it.** A later generation counts only if the agent's own source of peers leads there, and no member of the stored
@@ -30,30 +31,35 @@
 //!
 //! # The only member of a cluster
 //!
-//! Such an agent is a quorum by itself. If it was tried alone, and is now told to join others, both clusters would grant. So it asks the
-//! founders or the members to join in its settings, and waits while one of them is silent. With a fixed list, it refuses to start if
-//! another cluster works there. It gives nothing up, because the address may have passed to a stranger. If a cluster answers there
-//! later, the agent stops (`member.rs`).
+//! Such an agent is a quorum by itself. If it was tried alone, and is now told to join others, both clusters would grant. So it waits
+//! while a host of its complete list is silent, or has another cluster. If that cluster works, and is older, the agent refuses to
+//! start (`succession.rs`).
 //!
 //! A quorum of several directories waits for no silent address: one dead machine would block each restart. Nor does a disaster
 //! recovery at its first start, whose operator has vouched that the others are gone.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use super::{
     Context, Stance, State, Streak, Transition,
     copy_check::{COPIED, CheckAnswers, CopyCheck, Directory, Judgement},
+    coverage,
     kinship::{SeenCluster, Verdict, View},
     member::SILENT_ELECTIONS,
-    newcomer::Founding,
     protocol::{Action, Event, Loss, Notice, Pause, Question, Report, StoredCluster},
     reasons::{Hindrance, StartRefusal, Wait, WaitFor, failed},
     round::{ListKind, Round, backoff_for},
     sampling::Sampler,
     succession::{self, OwnCluster, Recovery, RecoveryWatch},
+    voters::Voters,
     whole_round::WholeRound,
 };
-use crate::{error::StartError, runtime::injected_bug::injected};
+use crate::{
+    config::{ConfigError, ConfigFault},
+    error::StartError,
+    runtime::injected_bug::injected,
+    types::NodeId,
+};
 
 /// A data directory goes on after this time, also if new hints keep coming.
 const SETTLING_MAX: Duration = Duration::from_secs(30);
@@ -99,8 +105,8 @@ pub(super) struct Opening {
     awaits_hints: bool,
     unsettled: Streak,
     recovery: RecoveryWatch,
-    /// Whether the agent is the only member of its cluster, and has others in its settings.
-    pub(super) is_alone_with_list: bool,
+    /// The members of the stored cluster that the last round has met.
+    met: BTreeSet<NodeId>,
     /// Since the agent has first met a running member of a cluster whose leader would refuse this start.
     other_election: Streak,
     /// Since a cluster that may have replaced the stored one has answered.
@@ -113,42 +119,35 @@ impl Opening {
         directory: Option<Directory>,
         stored: Option<StoredCluster>,
     ) -> Transition {
-        let has_discovery = context.rules.has_discovery();
         context.contacts.forget_last_round();
         context.sampler = Sampler::default();
-        context.stance = Stance {
-            may_forget: context.rules.can_forget(directory.as_ref().is_some_and(|it| it.has_commands)),
-            looks_for_cluster: has_discovery && context.rules.founding == Founding::AsFounder,
-            may_give_way: context.rules.forms_provisional_clusters()
-                && directory.as_ref().is_some_and(|it| it.has_promised && !it.has_commands),
-            ..Stance::default()
-        };
+        context.stance = Stance { may_forget: true, ..Stance::default() };
+        if let Some(Directory { node, has_log, has_commands, has_others, voters, .. }) = &directory {
+            context.stance.has_vote = voters.members.contains_key(node);
+            context.stance.is_only_member = *has_log && !has_others;
+            context.stance.may_forget = context.can_forget(*has_commands, voters.are_mostly_in_memory());
+        }
+
         if let Some(empty) = directory.as_ref().filter(|it| !it.has_log) {
             // The cluster may never have been formed, and no majority counts on this member.
-            if empty.has_cluster && context.rules.can_forget(false) {
+            if empty.has_cluster {
                 return context.start_over(if empty.has_promised { Loss::NeverFormed } else { Loss::NoLog });
             }
-            // The original may be running or starting. Without a promise to other founders, nothing is lost with this member.
-            if empty.is_copy && !empty.has_promised && !context.rules.fixed_membership {
+            // The original may be running or starting. Nothing is lost with this member.
+            if empty.is_copy {
                 return give_up_copy(context, COPIED.to_owned());
             }
         }
 
-        let is_alone = directory.as_ref().is_some_and(|it| it.has_log && !it.has_others);
-        let mut state = Self {
-            has_address: !has_discovery,
-            is_alone_with_list: is_alone && !context.rules.fixed_addresses.is_empty(),
-            check: directory.map(CopyCheck::new),
-            ..Self::default()
-        };
-        if let Some(stored) = stored {
-            state.set_stored(context, stored);
+        let mut state = Self { check: directory.map(CopyCheck::new), ..Self::default() };
+        if let Some(StoredCluster { cluster, members }) = stored {
+            state.stored = Some(cluster);
+            context.contacts.remember(None, members);
+            context.stance.stored_token = cluster.last_token;
+            context.act(Action::NoteToken(cluster.last_token));
         }
-        if has_discovery || state.stored.is_some() || state.is_alone_with_list {
-            context.ask(Pause::None, Question::Meet);
-            return Some(State::Opening(state));
-        }
-        state.begin_check(context).or(Some(State::Opening(state)))
+        context.ask(Pause::None, Question::Meet);
+        Some(State::Opening(state))
     }
 
     pub(super) fn handle(&mut self, context: &mut Context, event: Event) -> Transition {
@@ -163,7 +162,7 @@ impl Opening {
     }
 
     pub(super) fn needs_whole_round(&self) -> bool {
-        (self.is_alone_with_list || self.stored.is_some()) && !self.awaits_hints
+        self.stored.is_some() && !self.awaits_hints
     }
 
     /// Whether a disaster recovery has written the directory, and its agent has not led since. Such a directory may be
@@ -172,27 +171,16 @@ impl Opening {
         self.check.as_ref().is_some_and(|check| check.directory.is_unused_recovery)
     }
 
-    fn set_stored(&mut self, context: &mut Context, StoredCluster { cluster, members }: StoredCluster) {
-        self.stored = Some(cluster);
-        context.contacts.remember(None, members);
-        context.stance.stored_token = cluster.last_token;
-        context.act(Action::NoteToken(cluster.last_token));
-    }
-
     fn handle_round(&mut self, context: &mut Context, view: View<'_>) -> Transition {
         // Another cluster may have been silent only because its link is slow.
-        if (self.stored.is_some() || self.is_alone_with_list) && view.round.was_too_short {
+        if self.stored.is_some() && view.round.was_too_short {
             context.ask(Pause::None, Question::Meet);
             return None;
         }
 
-        let mut wait = match self.refuse_only_member(context, view) {
-            Ok(wait) => wait,
-            Err(error) => return context.fail(error),
-        };
-
         // The stored cluster is judged before the address. An agent must give up a replaced cluster, or refuse to
         // start, also while no list has its address.
+        let mut wait = None;
         if let Some(stored) = self.stored {
             let Some(whole) = WholeRound::of(view) else {
                 self.handle_partial_round(context, view, stored);
@@ -205,11 +193,15 @@ impl Opening {
                 None => {}
             }
             await_reports(context, view, stored);
+            self.met = view.answered_of(stored.id).map(|(_, member)| member.node).collect();
         }
 
         // Of two waits, that for the address is told first: without one, the agent may not reach the others.
         if !self.has_address {
             let for_address = wait_for_address(context, view);
+            if for_address.is_some() && is_never_listed(view) {
+                return context.fail(refuse_unlisted(context, view));
+            }
             self.is_unlisted = for_address.is_some();
             wait = for_address.or(wait);
         }
@@ -259,7 +251,7 @@ impl Opening {
         let wait_for_hints = self.wait_for_hints(context, view, stored);
         let recovery = self.recovery.judge(context, whole, stored, &voters);
         let newer = possible_successors(view, stored);
-        if !matches!(recovery, Recovery::Irrelevant) || newer.iter().any(|seen| !seen.is_provisional) {
+        if !matches!(recovery, Recovery::Irrelevant) || !newer.is_empty() {
             self.successor_silence = Some(Streak::since(context.now));
         }
 
@@ -269,12 +261,11 @@ impl Opening {
         }
 
         // The larger tokens win, whatever further hints show.
-        if let Some(loss) = succession::replacement(&newer) {
+        if let Some(loss) = succession::replacement(view, &newer, stored.id) {
             return Some(Obstacle::Lost(loss, Vec::new()));
         }
-
-        if succession::has_outlived_founders(context, view, stored.id, &voters) {
-            return Some(Obstacle::Lost(Loss::MajorityEnded, Vec::new()));
+        if let Some(error) = succession::refuse_trial(view, stored) {
+            return Some(Obstacle::Refused(error));
         }
 
         // The rules below rely on what no agent has said, and a further hint may lead to one that says it.
@@ -283,13 +274,17 @@ impl Opening {
         }
 
         // An old majority must not elect a leader beside the generation that has replaced it.
-        if let Some(obstacle) = follow_recovery(context, recovery) {
+        if let Some(obstacle) = follow_recovery(recovery) {
             return Some(obstacle);
         }
 
         // No member would ever answer the check of this directory.
-        if self.was_never_formed(context, view, stored) {
+        if self.was_never_formed(view, stored) {
             return Some(Obstacle::Lost(Loss::NeverFormed, Vec::new()));
+        }
+
+        if has_outlived_voters(context, view, stored, &voters) {
+            return Some(Obstacle::Lost(Loss::MajorityEnded, Vec::new()));
         }
 
         // A newer cluster without a leader may only be restarting, and storage may have seen its tokens.
@@ -298,7 +293,10 @@ impl Opening {
         }
 
         // One missed answer doesn't show that such a cluster has ended.
-        self.wait_for_silent_successor(context, view, stored).map(Obstacle::Wait)
+        self.wait_for_silent_successor(context, view, stored)
+            .or_else(|| self.wait_as_only_member(context, view, stored))
+            .or_else(|| coverage::wait_to_reopen(view, stored.id, &voters))
+            .map(Obstacle::Wait)
     }
 
     /// A recovery that has never led must not start beside an earlier generation with a leader: the quorum wasn't lost.
@@ -325,33 +323,21 @@ impl Opening {
         None
     }
 
-    /// `Ok(None)` if the agents in the settings show that no other cluster works there.
-    fn refuse_only_member(&mut self, context: &Context, view: View<'_>) -> Result<Option<Wait>, StartError> {
-        let own = match view.own.cluster {
-            Some(own) if self.is_alone_with_list => own.id,
-            _ => return Ok(None),
-        };
-
-        // With hints, the larger tokens decide between the two clusters.
-        let mut listed = succession::listed_unrelated_clusters(view, own);
-        listed.retain(|_| !context.rules.has_discovery());
-        if let Some(working) = listed.iter().find(|seen| seen.known.has_leader) {
-            let refusal = StartRefusal::OnlyMember { own, hosts: working.addresses() };
-            return Err(refusal.into_error(working.known.id));
+    /// `None` unless this agent is a quorum by itself, and its list may have another cluster.
+    fn wait_as_only_member(&self, context: &Context, view: View<'_>, stored: OwnCluster) -> Option<Wait> {
+        injected!(OnlyMemberIgnoresSilence => return None);
+        if !view.own.is_only_member || self.is_unused_recovery() {
+            return None;
         }
 
-        if let Some(wait) = succession::wait_for_provisional(&listed) {
-            return Ok(Some(wait));
-        }
-        if self.awaits_election(context, view, &listed) {
-            return Ok(Some(WaitFor::ElectionOfListedCluster.at(succession::members_of(&listed))));
+        // That cluster may be about to elect a leader, and doesn't wait for this one.
+        let listed = succession::listed_unrelated_clusters(view, stored.id);
+        if !listed.is_empty() {
+            return Some(WaitFor::EndOfUnrelatedCluster.at(succession::members_of(&listed)));
         }
 
-        let silent = context.rules.silent_in_settings(view.round);
-        if !silent.is_empty() && !self.is_unused_recovery() {
-            return Ok(Some(WaitFor::AgentsInSettings.at(silent)));
-        }
-        Ok(None)
+        let silent = context.rules.missing_answers(view.round);
+        if silent.is_empty() { None } else { Some(WaitFor::AnswersForOnlyMember.at(silent)) }
     }
 
     /// Whether to wait, because one of these clusters may be electing a leader, which would refuse this start.
@@ -374,12 +360,12 @@ impl Opening {
     }
 
     /// Whether the stored cluster has granted nothing, and all other agents answer without it.
-    fn was_never_formed(&self, context: &Context, view: View<'_>, stored: OwnCluster) -> bool {
+    fn was_never_formed(&self, view: View<'_>, stored: OwnCluster) -> bool {
         let is_known = view.members_of(stored.id).next().is_some();
         let have_all_started_over =
             !is_known && view.round.silent.is_empty() && !view.round.agents.is_empty();
         let is_checking = matches!(self.step, Step::Checking | Step::WaitingForMembers);
-        is_checking && stored.last_token.is_none() && have_all_started_over && context.rules.has_discovery()
+        is_checking && stored.last_token.is_none() && have_all_started_over
     }
 
     fn wait_for_silent_successor(
@@ -402,14 +388,13 @@ impl Opening {
         self.follow(context, judgement)
     }
 
-    fn handle_check(&mut self, context: &mut Context, mut answers: CheckAnswers) -> Transition {
-        if let Some(stored) = answers.outdated.take().filter(|_| self.stored.is_none()) {
-            self.set_stored(context, stored);
-            self.successor_silence = Some(Streak::since(context.now));
-            self.step = Step::Looking;
-            context.ask(Pause::None, Question::Meet);
-            return None;
+    fn handle_check(&mut self, context: &mut Context, answers: CheckAnswers) -> Transition {
+        // A member that has come up since the round may be one that a list lacks, so one more round must follow.
+        let has_new_member = answers.evidence.iter().any(|evidence| !self.met.contains(&evidence.node));
+        if has_new_member && self.step == Step::Checking {
+            self.step = Step::WaitingForMembers;
         }
+
         self.asked_by_check = answers.evidence.len() + answers.failures.len();
         let judgement = self.check.as_mut()?.judge(context, answers);
         self.follow(context, judgement)
@@ -433,6 +418,17 @@ impl Opening {
         }
         None
     }
+}
+
+/// Whether this is the directory of a learner whose voters were in memory, and all listed agents answer without their cluster.
+fn has_outlived_voters(context: &Context, view: View<'_>, stored: OwnCluster, voters: &Voters) -> bool {
+    let round = view.round;
+    let have_all_answered = round.listing.is_complete()
+        && !round.agents.is_empty()
+        && context.rules.missing_answers(round).is_empty();
+    let may_live = succession::has_leader(view, stored.id)
+        || view.answered_of(stored.id).any(|(_, member)| coverage::is_candidate(member));
+    !context.stance.has_vote && voters.are_mostly_in_memory() && have_all_answered && !may_live
 }
 
 /// Any sample may have the agent's own address, so a large fleet must not make it wait for minutes.
@@ -463,19 +459,15 @@ fn await_reports(context: &mut Context, view: View<'_>, stored: OwnCluster) {
     }
 }
 
-/// The newer clusters that may replace the stored one. A provisional one gives way if the stored one has a leader.
+/// The newer clusters that may have replaced the stored one.
 fn possible_successors(view: View<'_>, stored: OwnCluster) -> Vec<SeenCluster<'_>> {
-    let has_leader = succession::has_leader(view, stored.id);
     let mut newer = succession::newer_clusters(view, stored);
-    newer.retain(|seen| seen.verdict != Verdict::Plausible && !(seen.is_provisional && has_leader));
+    newer.retain(|seen| seen.verdict != Verdict::Plausible && !succession::is_trial(view, seen, stored.id));
     newer
 }
 
-fn follow_recovery(context: &Context, recovery: Recovery) -> Option<Obstacle> {
+fn follow_recovery(recovery: Recovery) -> Option<Obstacle> {
     match recovery {
-        Recovery::Follow(loss @ Loss::Recovered { cluster, .. }, _) if context.rules.fixed_membership => {
-            Some(Obstacle::Refused(StartRefusal::FixedMembership(loss).into_error(cluster)))
-        }
         Recovery::Follow(loss, report) => Some(Obstacle::Lost(loss, vec![report])),
         Recovery::Undecided(wait) => Some(Obstacle::Wait(wait)),
         Recovery::Irrelevant => None,
@@ -487,8 +479,10 @@ fn wait_for_newer(view: View<'_>, newer: &[SeenCluster<'_>]) -> Wait {
     if newer.iter().all(|seen| view.round.possible_twins.contains(&seen.known.id)) {
         return WaitFor::VerdictOnTwin.at(members);
     }
-    succession::wait_for_provisional(newer)
-        .unwrap_or_else(|| WaitFor::LeaderOfNewerCluster(succession::strays(view, newer)).at(members))
+    if newer.iter().any(SeenCluster::can_take_over) {
+        return WaitFor::EndOfUnrelatedCluster.at(members);
+    }
+    WaitFor::LeaderOfNewerCluster(succession::strays(view, newer)).at(members)
 }
 
 fn give_up_copy(context: &mut Context, reason: String) -> Transition {
@@ -514,8 +508,32 @@ fn wait_for_address(context: &Context, View { own, round }: View<'_>) -> Option<
     hosts.extend(failed(&round.silent));
     hosts.extend(round.listing.secondary.first().map(|host| (host.clone(), Hindrance::SecondaryHost)));
 
-    // Addresses in the settings never change, so waiting doesn't help.
-    let has_only_addresses = round.listing.hosts.iter().all(|host| own.discover.contains(host));
-    let may_be_cached = !has_only_addresses || !round.listing.failures.is_empty();
-    Some(WaitFor::OwnAddressInList { list: context.rules.list_name.clone(), listen, may_be_cached }.at(hosts))
+    let list = context.rules.list_name.clone();
+    let may_be_cached = !round.listing.is_plain;
+    Some(
+        WaitFor::OwnAddressInList { list, listen, may_be_cached, has_vote: context.stance.has_vote }
+            .at(hosts),
+    )
+}
+
+/// Whether plain addresses certainly lack a candidate that has not met itself.
+fn is_never_listed(View { own, round }: View<'_>) -> bool {
+    if !round.listing.is_plain
+        || !coverage::is_candidate(own)
+        || round.listing.hosts.contains(&own.member.addr)
+    {
+        return false;
+    }
+
+    // An agent on all interfaces may still get a silent address, as when its network comes up.
+    !round.lacks_address || round.silent.is_empty() && !round.is_partial()
+}
+
+fn refuse_unlisted(context: &Context, View { own, round }: View<'_>) -> StartError {
+    let fault = ConfigFault::NotInList {
+        address: own.member.addr.clone(),
+        list: round.listing.hosts.iter().cloned().collect(),
+        has_vote: context.stance.has_vote,
+    };
+    ConfigError { faults: vec![fault] }.into()
 }

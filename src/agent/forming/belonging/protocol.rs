@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     error::StartError,
-    rpc::{InitReply, Introduction, StatusReport},
+    rpc::{InitReply, Introduction},
     types::{ClusterId, Moment, Token},
 };
 
@@ -22,37 +22,26 @@ pub(crate) enum Event {
     Opened {
         /// `None` in memory.
         directory: Option<Directory>,
-        /// With a fixed list, it is read only for an [unused recovery](Directory::is_unused_recovery), if most voters
-        /// are in memory, or [when it is needed](CheckAnswers::outdated).
         stored: Option<StoredCluster>,
     },
     /// Its Raft node exists, and is silent.
-    Recovered(Commitment),
+    Recovered {
+        /// Whether it has joined a cluster, or has a log.
+        is_member: bool,
+    },
     /// It votes and answers in this cluster. The driver has no open question.
     Running(ClusterId),
-    /// The leader of this cluster knows a later start of this member. Only at the first registration: later, the node stops.
-    Superseded(ClusterId),
+    /// The leader knows a later start of this member. Only at the first registration: later, the node stops.
+    Superseded,
     Met(Box<Meeting>),
     Checked(CheckAnswers),
     /// It has promised to join the plan of a coordinator.
-    Promised {
-        /// Whether the plan is that of founders, and not of agents that have discovered each other.
-        is_of_founders: bool,
-    },
-    /// The founders have a plan.
-    Agreed,
-    NotAgreed {
-        error: StartError,
-        has_promised: bool,
-    },
+    Promised,
     Formed(Formation),
-    /// The status of an agent in the settings, or why it has told none.
-    Status(Result<Box<StatusReport>, String>),
-    /// The agent itself, and the status of each contact that has told it.
-    ContactStatuses(Box<Introduction>, Vec<(String, Option<StatusReport>)>),
-    /// Whether the cluster to join is stored.
-    Joined(Result<(), StartError>),
-    TimedOut,
+    /// The cluster to join is stored, unless the agent has promised to join a plan meanwhile.
+    Joined {
+        is_stored: bool,
+    },
     LeaderContact(LeaderContact),
     RollCall(Box<RollCall>),
     Reported,
@@ -65,18 +54,6 @@ pub(crate) struct StoredCluster {
     pub(crate) cluster: OwnCluster,
     /// The addresses of its members.
     pub(crate) members: Vec<String>,
-}
-
-/// How far a node is bound to a cluster when it starts.
-#[derive(Clone, Copy)]
-pub(crate) enum Commitment {
-    None,
-    /// It has promised to join a plan, and has no log.
-    Promised {
-        is_coordinator: bool,
-    },
-    /// It has joined a cluster, or has a log.
-    Member,
 }
 
 /// One round, and the agent at its end.
@@ -97,8 +74,6 @@ pub(crate) struct RunningNode {
     /// Whether it has stored an entry for the lease table.
     pub(crate) has_commands: bool,
     pub(crate) last_token: Option<Token>,
-    /// The largest token of earlier clusters that the agent has seen.
-    pub(crate) seen_token: Option<Token>,
     pub(crate) voters: Voters,
     /// The addresses of all members.
     pub(crate) members: Vec<String>,
@@ -123,6 +98,8 @@ pub(crate) struct LeaderContact {
     /// How much later than the voters this agent may hear of a new leader.
     pub(crate) learner_delay: Duration,
     pub(crate) leads_quorum: bool,
+    /// Whether most voters have no data directory.
+    pub(crate) are_voters_in_memory: bool,
     pub(crate) has_commands: bool,
 }
 
@@ -131,8 +108,6 @@ pub(crate) struct LeaderContact {
 pub(crate) struct RollCall {
     /// Whether this agent is one of the voters.
     pub(crate) is_voter: bool,
-    /// Whether its settings keep it from ever voting.
-    pub(crate) is_learner_only: bool,
     /// How many hosts a sample has left out. It never leaves out a voter.
     pub(crate) unasked: usize,
     /// How many of the asked hosts didn't answer in time.
@@ -188,18 +163,10 @@ pub(crate) enum Question {
     CheckDirectory(BTreeSet<String>),
     /// Waits until this agent has promised to join a plan.
     Promise,
-    /// Talks to the other founders until they have a plan.
-    Agree,
     /// Creates a plan, and collects the promises.
     Form(Founders),
-    /// Asks the agent at this address for its status.
-    Status(String),
-    /// The same for the contacts.
-    ContactStatuses,
     /// Stores that the agent joins this cluster.
     Join(ClusterId),
-    /// Waits for as long as slow links need.
-    Timeout,
     /// Reads whether the node hears a leader.
     LeaderContact,
     /// Asks which agents run at the addresses of the voters, and at the listed ones.
@@ -229,8 +196,6 @@ pub(crate) struct Report {
 pub(crate) enum Notice {
     /// The data directory is an old copy, for this reason.
     OldCopy(String),
-    /// This founder has no data of the cluster that the one at this address has.
-    AlreadyFormed { by: String, cluster: ClusterId },
     /// Both clusters work, and neither gives way.
     Conflict { own: ClusterId, other: ClusterId, hosts: Vec<String> },
     /// The cluster of another fleet has the secret and a name of this one.
@@ -253,17 +218,13 @@ pub(crate) enum Loss {
         cluster: ClusterId,
         at_unix_ms: u64,
     },
-    /// To this older cluster, which works.
-    GaveWay(ClusterId),
 }
 
 impl Loss {
     /// The cluster that the agent joins instead.
     pub(crate) fn successor(self) -> Option<ClusterId> {
         match self {
-            Self::Replaced(cluster) | Self::Recovered { cluster, .. } | Self::GaveWay(cluster) => {
-                Some(cluster)
-            }
+            Self::Replaced(cluster) | Self::Recovered { cluster, .. } => Some(cluster),
             Self::MajorityEnded | Self::NeverFormed | Self::NoMemberFound | Self::NoLog | Self::OldCopy => {
                 None
             }

@@ -2,7 +2,6 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::protocol::Loss;
 use crate::types::{ClusterId, NodeId, map_of};
 
 /// The errors of calls and lookups, by host or name. They are text, because another agent may have written them.
@@ -21,11 +20,13 @@ pub(crate) struct Wait {
 /// What must happen before an agent goes on.
 #[derive(Debug, PartialEq)]
 pub(crate) enum WaitFor {
-    // Any agent with discovery.
+    // Any agent that starts.
     SettledHints,
     Network,
     RouteToPeer { listen: String },
-    OwnAddressInList { list: String, listen: String, may_be_cached: bool },
+    OwnAddressInList { list: String, listen: String, may_be_cached: bool, has_vote: bool },
+    CoveringLists { list: Vec<String>, has_vote: bool },
+    SameStorage { in_memory: bool },
 
     // An agent with a stored cluster.
     DirectoryCheck,
@@ -35,17 +36,13 @@ pub(crate) enum WaitFor {
     LeaderOfNewerCluster(Vec<Stray>),
     VerdictOnTwin,
     SilentSuccessor,
-    ElectionOfListedCluster,
-    AgentsInSettings,
-
-    // A member without a leader.
-    DurableVoters,
+    EndOfUnrelatedCluster,
+    AnswersForOnlyMember,
 
     // A newcomer that has found a cluster.
     EndOfRivals,
     SilentRival,
     EndOfOlderLeases,
-    PlaceInClustersList,
     Witnesses,
     LeaderOfOneOfSeveral(Vec<Stray>),
     LeaderAmongHints,
@@ -54,7 +51,6 @@ pub(crate) enum WaitFor {
 
     // A newcomer that has found none.
     ClusterOfCaller { beside: Option<Box<WaitFor>> },
-    ClusterOfFounders,
     WholeRound,
     WholeAnswer,
     ListedAgents,
@@ -67,15 +63,8 @@ pub(crate) enum WaitFor {
     CommandAtOtherAgent,
     ReadyPeers,
 
-    // An agent with a fixed list.
-    MemberToJoin,
-    FoundersToJoin,
-    MemberOfExistingCluster,
-
-    // The founders of a cluster.
-    Founders,
+    // The coordinator of a new cluster.
     ClocksOfFounders,
-    Plan { uncalled_address: Option<String> },
     Promises,
 
     // An agent that registers. It has an uncalled address if it reaches the others, and gets no call from them.
@@ -118,8 +107,6 @@ pub(crate) enum Hindrance {
     OtherAgent { name: String },
     MemberOf(ClusterId),
     CallingMember { name: String, cluster: ClusterId },
-    NoMember,
-    AbsentVoter { name: String },
     FormerSelf(NodeId),
     LaterGeneration,
     OtherFleet,
@@ -128,25 +115,23 @@ pub(crate) enum Hindrance {
     // Its list.
     ThisAgentIsUnlisted,
     SecondaryHost,
-    ListLacksThisAgent,
+    NotInOwnList { name: String },
+    ListLacks { list: Vec<String>, address: String },
     OtherListing,
 
     // Its settings.
     NoDiscovery,
     NoExpectedNumber,
+    OtherStorage { in_memory: bool },
     LoopbackAddress(String),
     DuplicateName(String),
     OtherTiming { difference: String },
-    WaitsForAllFounders { missing: String },
-    WaitsForFounder(String),
-    OtherMissingFounders { theirs: String, common: String },
 
     // Its progress.
     Starting,
     NotReadyToForm,
     Forming,
     NoPlanYet,
-    NoPlanOfFounderYet,
     PromiseNotStored(String),
 }
 
@@ -159,10 +144,8 @@ pub(crate) fn failed(failures: &Failures) -> Hindrances {
 pub(crate) enum StartRefusal {
     /// Its directory is an unused recovery of that cluster, which has a leader at these hosts.
     Rehearsal { hosts: Vec<String> },
-    /// It is the only member of the cluster `own`, and its fixed list leads to that cluster, which has a leader at these hosts.
+    /// It is the only member of the cluster `own`, and its list leads to that cluster, which has a leader at these hosts.
     OnlyMember { own: ClusterId, hosts: Vec<String> },
-    /// That cluster knows a later start of this member, and the membership is fixed.
-    Superseded,
-    /// It would have to join that cluster, and its membership is fixed.
-    FixedMembership(Loss),
+    /// The list of that cluster, which has a leader at these hosts, has all of the cluster `own`, whose list lacks it.
+    Trial { own: ClusterId, hosts: Vec<String> },
 }

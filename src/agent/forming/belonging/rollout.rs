@@ -65,8 +65,7 @@ impl RolloutGate {
 
     /// Only a promise of this process counts. The cluster of a stored promise may have granted leases since.
     pub(super) fn note_bootstrap(&mut self, list: ListKind, event: &Event) {
-        let takes_part =
-            matches!(event, Event::Promised { .. } | Event::Agreed | Event::Formed(Formation::Promised(_)));
+        let takes_part = matches!(event, Event::Promised | Event::Formed(Formation::Promised(_)));
 
         // Hints may have missed a working cluster.
         if takes_part && list != ListKind::Hints {

@@ -20,8 +20,6 @@ pub(crate) enum ListKind {
     Complete,
     /// It may lack any agent. Once it has settled, it has those that can be found now.
     Hints,
-    /// Founders, or members to join. It never changes, and doesn't show whether an agent at one of its addresses is of this fleet.
-    Fixed,
 }
 
 /// The hosts of all complete lists, after one more answer.
@@ -38,6 +36,8 @@ pub(crate) struct Listing {
     pub(crate) failures: Failures,
     /// Whether each answer has only some of the hosts.
     pub(crate) is_capped: bool,
+    /// Whether it is only addresses in the settings. Then it never changes.
+    pub(crate) is_plain: bool,
     /// Only a complete list has hosts.
     pub(crate) list: ListKind,
     pub(crate) kind: AddressKind,
@@ -79,6 +79,8 @@ pub(crate) struct Round {
     /// The other agents that answered, by host. An unlisted one is here only if it
     /// [counts](super::kinship::View::counts_although_unlisted).
     pub(crate) agents: BTreeMap<String, Introduction>,
+    /// The other unlisted agents that answered. They count only for the lists (`coverage.rs`).
+    pub(crate) outsiders: BTreeMap<String, Introduction>,
     /// The asked hosts to which the agent's own source of peers doesn't lead: callers, and members.
     pub(crate) beyond_source: BTreeSet<String>,
     /// The listed hosts that didn't answer, and why. With only hints, the former members that didn't.
@@ -98,9 +100,12 @@ pub(crate) struct Round {
     pub(crate) due: usize,
     /// How many of them a sample has left out (`sampling.rs`). They are neither among the agents nor silent.
     pub(crate) unasked: usize,
-    /// Further voters of [contested](super::kinship::View::contested) clusters.
+    /// Further members of [contested](super::kinship::View::contested) clusters, and of those
+    /// [to check](super::kinship::View::clusters_to_check).
     pub(crate) witnesses: Vec<Introduction>,
-    /// How many voters of each such cluster didn't answer.
+    /// Those of these clusters that didn't name their members.
+    pub(crate) unchecked: BTreeSet<ClusterId>,
+    /// How many voters of each contested cluster didn't answer.
     pub(crate) silent_voters: BTreeMap<ClusterId, usize>,
     /// The clusters that may still turn out to be of another fleet. The machine sets this (`twins.rs`).
     pub(crate) possible_twins: Vec<ClusterId>,

@@ -1,6 +1,6 @@
 //! Whom an agent asks in a round.
 //!
-//! With discovery, these are the listed agents that are no members, which are usually none, and the contacts. Every leader asks the
+//! These are the listed agents that are no members, which are usually none, and the contacts. Every leader asks the
 //! members that are silent: one of them may have forgotten the cluster, or have joined another one. Without a leader, every member is
 //! worth asking. If that gives many hosts, `sampling.rs` may choose a few of them.
 //!
@@ -94,12 +94,7 @@ impl RoundCalls {
 }
 
 /// Chooses the calls of a round. Without an `asker`, the round is whole.
-pub(super) fn choose(
-    context: &mut Context,
-    mut situation: Situation,
-    asker: Option<Asker>,
-    knows_other_cluster: bool,
-) -> RoundCalls {
+pub(super) fn choose(context: &mut Context, mut situation: Situation, asker: Option<Asker>) -> RoundCalls {
     let mut needed = std::mem::take(&mut situation.local_hosts);
     let own_host = needed.first().unwrap_or(&situation.own_address).clone();
     needed.insert(situation.own_address.clone());
@@ -110,11 +105,7 @@ pub(super) fn choose(
         _ => BTreeSet::new(),
     };
 
-    let mut calls = if context.rules.has_discovery() {
-        with_discovery(context, situation, asker)
-    } else {
-        with_fixed_list(context, situation, knows_other_cluster)
-    };
+    let mut calls = all_due(context, situation, asker);
     let Some(asker) = asker else { return calls };
 
     // An election is no reason to ask the members. Nor to ask this agent itself: all members would do so at the same moment.
@@ -138,7 +129,7 @@ pub(super) fn choose(
 }
 
 /// The listed hosts, the missed members, and the contacts whose turn it is.
-fn with_discovery(context: &mut Context, situation: Situation, asker: Option<Asker>) -> RoundCalls {
+fn all_due(context: &mut Context, situation: Situation, asker: Option<Asker>) -> RoundCalls {
     let needs_quick_answers = situation.may_decide_without_silent_host();
     let Situation { listing, hints, own_address, own_hosts, members, .. } = situation;
     let has_leader = members.as_ref().is_some_and(Members::has_leader);
@@ -176,40 +167,4 @@ fn with_discovery(context: &mut Context, situation: Situation, asker: Option<Ask
         ..Round::default()
     };
     RoundCalls { hosts, unnamed: due.callers, known, callers, round, needs_quick_answers }
-}
-
-/// The same for founders, or members to join.
-fn with_fixed_list(context: &mut Context, situation: Situation, knows_other_cluster: bool) -> RoundCalls {
-    let needs_quick_answers = situation.may_decide_without_silent_host();
-    let listed: BTreeSet<String> = context.rules.fixed_addresses.iter().cloned().collect();
-    let callers = context.contacts.callers();
-    let mut named = BTreeSet::new();
-    let mut unnamed = callers.clone();
-
-    match situation.members {
-        None => named = &listed | &context.contacts.beyond_hints(),
-        // An election is no reason to ask.
-        Some(members) if members.is_in_election() => unnamed.clear(),
-        Some(members) if members.is_behind => named = &listed | &members.other_voters,
-        Some(Members { known, missed, is_leader, .. }) => {
-            // The call also tells an agent without a cluster where this one is.
-            if !context.rules.fixed_membership {
-                named = &missed - &known;
-            }
-
-            // Listed agents that are no members have usually ended. But a founder may return with a new disk, and the
-            // leader must find it within its bootstrap wait.
-            if knows_other_cluster {
-                named.extend(&listed - &known);
-            } else if is_leader || context.contacts.is_rare_turn(context.now) {
-                unnamed.extend(&listed - &known);
-            }
-        }
-    }
-    named.remove(&situation.own_address);
-
-    let hosts = &named | &unnamed;
-    let round = Round { listing: situation.listing, beyond_source: &hosts - &listed, ..Round::default() };
-    let unnamed = &unnamed - &named;
-    RoundCalls { hosts, unnamed, known: BTreeSet::new(), callers, round, needs_quick_answers }
 }

@@ -6,7 +6,7 @@
 //! | who asks all | why |
 //! | --- | --- |
 //! | an agent with a stored cluster, before it votes | that cluster may have been replaced |
-//! | a founder, and an agent with an operator's command | it forms the cluster |
+//! | an agent with an operator's command | it forms the cluster |
 //! | the newcomer with the first address | it is the coordinator |
 //! | the leader | two clusters meet in its next round, if it lists and reaches an agent of the other |
 //! | any agent that has seen a second cluster, or a doubtful one | the rules for those count answers, and rely on what nobody has said |

@@ -1,4 +1,4 @@
-//! [`Seeking`]: the state of an agent with discovery and without a cluster. It asks its peers until it can join their cluster, or form one
+//! [`Seeking`]: the state of an agent without a cluster. It asks its peers until it can join their cluster, or form one
 //! with them. `newcomer.rs` judges each round, and explains why that is safe.
 //!
 //! # Commands at several agents
@@ -7,14 +7,13 @@
 //! *before* its round, and creates a plan only if no other agent has said so in that round. Of two such agents, at least one sees the
 //! other. The one with the larger node id then steps back.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::collections::BTreeSet;
 
 use super::{
     Context, State, Streak, Transition,
-    joining::Joining,
     kinship::{Kinship, Verdict, View, has_complete_list},
     listed::Readiness,
-    newcomer::{Decision, Founding, Newcomer, has_rivals},
+    newcomer::{Decision, Newcomer, has_rivals},
     protocol::{Action, Event, Formation, Loss, Meeting, Pause, Question},
     reasons::{Hindrance, Wait, WaitFor},
     succession::LEADERLESS_ELECTIONS,
@@ -26,9 +25,6 @@ use crate::{
     runtime::injected_bug::injected,
     types::{ClusterId, limits::MEMBERS_MAX, map_of},
 };
-
-/// The pause of a founder whom another one has told of a cluster. The rounds find that cluster, too.
-const FOUNDER_PAUSE: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(super) struct Seeking {
@@ -47,7 +43,8 @@ pub(super) struct Seeking {
 }
 
 impl Seeking {
-    pub(super) fn enter(context: &mut Context, successor: Option<ClusterId>) -> Transition {
+    pub(super) fn enter(context: &mut Context) -> Transition {
+        let successor = context.successor.take();
         context.ask_only(Question::Promise);
         context.ask(Pause::None, Question::Meet);
         let doubt = successor.map(|_| Streak::since(context.now));
@@ -62,20 +59,16 @@ impl Seeking {
     pub(super) fn handle(&mut self, context: &mut Context, event: Event) -> Transition {
         match event {
             Event::Met(meeting) => self.handle_round(context, *meeting),
-            // The coordinator still needs the promises of the others.
-            Event::Promised { is_of_founders: true } => Joining::agree(context),
-            Event::Promised { is_of_founders: false } => context.proceed(),
-            Event::Agreed | Event::NotAgreed { error: StartError::AlreadyBootstrapped { .. }, .. } => {
-                context.ask(Pause::For(FOUNDER_PAUSE), Question::Agree);
-                None
-            }
-            Event::NotAgreed { error, .. } | Event::Failed(error) => context.fail(error),
+            Event::Promised | Event::Joined { is_stored: true } => context.proceed(),
+            Event::Joined { is_stored: false } => context.start_over(Loss::NeverFormed),
+            Event::Failed(error) => context.fail(error),
             Event::Formed(Formation::Promised(cluster)) => {
                 context.act(Action::AnswerCommands(Some(InitReply::Formed(cluster))));
                 context.proceed()
             }
             Event::Formed(Formation::NotPlanned) => {
                 context.stance.is_forming = false;
+                context.stance.is_only_member = false;
                 context.act(Action::AnswerCommands(None));
                 context.ask_only(Question::Promise);
                 context.ask(Pause::Backoff(1), Question::Meet);
@@ -95,20 +88,13 @@ impl Seeking {
         }
 
         let view = View { own: &own, round: &round };
-        let decision = self.judge(context, view, is_commanded);
-
-        // The agreement of founders runs beside the rounds, each of which may end it.
-        if context.rules.founding == Founding::AsFounder {
-            allow_founding(context, decision == Decision::Found);
-        }
-
-        match decision {
-            Decision::Found => {}
+        match self.judge(context, view, is_commanded) {
             Decision::Join { host, cluster } => return join(context, view, host, cluster),
             Decision::Form(founders) => match self.wait_for_turn(context, view, is_commanded) {
                 Some(wait) => context.act(Action::Wait(wait)),
                 None => {
                     context.stance.is_forming = true;
+                    context.stance.is_only_member = context.rules.is_durable && founders.members().len() == 1;
                     context.ask_only(Question::Form(founders));
                     return None;
                 }
@@ -134,7 +120,7 @@ impl Seeking {
 
         // A cluster without a leader may end before this agent has joined it.
         for seen in view.clusters() {
-            if !seen.known.has_leader && !seen.is_provisional && seen.verdict == Verdict::Ours {
+            if !seen.known.has_leader && seen.verdict == Verdict::Ours {
                 context.act(Action::NoteToken(seen.known.tokens_above));
             }
         }
@@ -142,11 +128,11 @@ impl Seeking {
         let newcomer = Newcomer {
             view,
             voters_max: context.rules.voters_max,
+            allows_even_voters: context.rules.allows_even_voters,
             is_commanded,
             steady_for: self.steady.length(context.now),
             survived: context.survived.as_ref(),
-            founding: context.rules.founding,
-            silent_in_settings: context.rules.silent_in_settings(round),
+            missing_answers: context.rules.missing_answers(round),
             caller: context.contacts.calling_member(context.now),
         };
         context.stance.readiness = readiness(&newcomer);
@@ -200,10 +186,13 @@ fn join(
     context.act(Action::AnswerCommands(Some(InitReply::Exists(cluster))));
 
     let theirs = round.agents.get(&host).map_or(own.timing, |agent| agent.timing);
-    match timing_difference(&own.timing, &theirs) {
-        Some(detail) => context.fail(StartError::TimingDiffers { at: host, detail }),
-        None => Joining::store(context, cluster),
+    if let Some(detail) = timing_difference(&own.timing, &theirs) {
+        return context.fail(StartError::TimingDiffers { at: host, detail });
     }
+
+    context.stance.readiness = Readiness::NotReady;
+    context.ask_only(Question::Join(cluster));
+    None
 }
 
 fn ask_again(context: &mut Context, view: View<'_>) {
@@ -247,14 +236,4 @@ fn readiness(newcomer: &Newcomer<'_>) -> Readiness {
     let without_cluster = round.agents.iter().filter(|(_, agent)| agent.cluster.is_none());
     let met_newcomers = without_cluster.map(|(host, _)| host.clone()).take(MEMBERS_MAX).collect();
     Readiness::HintsSettled { met_newcomers }
-}
-
-/// A founder with hints talks to the other founders only while no peer knows a cluster.
-fn allow_founding(context: &mut Context, is_allowed: bool) {
-    let was_allowed = !std::mem::replace(&mut context.stance.looks_for_cluster, !is_allowed);
-    if is_allowed && !was_allowed {
-        context.ask(Pause::None, Question::Agree);
-    } else if was_allowed && !is_allowed {
-        context.ask_only(Question::Promise);
-    }
 }

@@ -20,36 +20,27 @@
 //! | the newer one has a leader | the older one's agents keep their data aside, and join it; it waits for their leases |
 //! | the newer one has none | the older one goes on; its agents wait at a restart from a directory, and name the newer one's agents (`opening.rs`) |
 //! | neither complete list has an agent of the other | both go on, and warn (`twins.rs`) |
-//! | they have fixed lists, which don't show that they are one fleet | both go on, and warn (`member.rs`) |
 //!
 //! `round_calls.rs` says how soon they meet. The rule of the larger tokens has two exceptions.
 //!
-//! # A provisional cluster
+//! # A trial
 //!
-//! Founders without data form a cluster, whichever other agents run. Say that the durable founder a returns with a new
-//! disk, while b and c, which joined later, keep the cluster working. The empty cluster of a is the newer one. It would
-//! end the leases of the working one for nothing, or with fixed lists run beside it for good.
+//! Say that the replacement for c is tried alone, with a list of only itself, and is then plugged in. Its cluster is
+//! the newer one, and would end the leases of a and b for nothing. But it has never asked a and b, as the successor of
+//! their cluster would have. So for a candidate with a complete list (`coverage.rs`):
 //!
-//! So a cluster of founders is *provisional* until it has a token: no storage has seen anything of it, and it gives way
-//! to a cluster that works. A fleet's cluster doesn't: the working one could be that of old directories, whose tokens
-//! the storage has long passed.
+//! - **Only a cluster whose list covers the candidate replaces its cluster.**
+//! - **A data directory that is its cluster's only member replaces no working cluster,** because it may have got the
+//!   fleet's list after its trial. Nor does anybody wait for it to get a leader.
+//! - **Such a newer cluster stops** when it meets a working one that has all of its hosts. An only member also stops when
+//!   its own list leads to a working cluster. It gives nothing up, because the address may have passed to a stranger.
 //!
-//! With fixed lists, no name shows that both clusters are of one fleet. But a member calls only the addresses in its
-//! membership and in its own settings, so a working cluster that calls a founder is that founder's.
+//! Only the newer cluster stops, and only for one that it can't replace. So the two never both end.
 //!
-//! **Invariant: the provisional cluster and the working one never both give up.**
+//! If neither list has all of the other, the agents can't tell which cluster is meant. Then the older one doesn't reopen.
+//! If it runs, both warn, and its reports keep the newer one from granting.
 //!
-//! - The members of a provisional cluster say that it has no leader. So no agent of any release gives up for it before
-//!   its bootstrap entry, which sets its first token, is committed.
-//! - Only its leader gives way, and only while it has neither stored nor proposed that entry. The remaining members may
-//!   elect another leader, which gives way in turn, and the last ones follow when they lack a majority. Meanwhile the
-//!   reports of the working cluster keep the provisional one in its bootstrap wait.
-//!
-//! # A cluster that has ended with its founders
-//!
-//! Founders in memory have most of the votes (`membership/planner/founders_majority.rs`), so their restart ends the
-//! cluster. An agent in memory then forgets it (`member.rs`). A durable agent would wait for ever, so it follows the
-//! founders, too: see [`has_outlived_founders`].
+//! Learners and agents with hints follow the larger tokens: no list needs to have them.
 //!
 //! # A later generation
 //!
@@ -90,14 +81,15 @@ use std::{collections::BTreeSet, time::Duration};
 
 use super::{
     Context, Streak,
-    kinship::{SeenCluster, Verdict, View},
-    newcomer::Founding,
+    coverage::{is_candidate, is_running},
+    kinship::{Kinship, SeenCluster, Verdict, View, has_complete_list},
     protocol::{Loss, Report},
-    reasons::{Hindrance, Hindrances, Stray, Wait, WaitFor},
+    reasons::{Hindrance, Hindrances, StartRefusal, Stray, Wait, WaitFor},
     voters::Voters,
     whole_round::WholeRound,
 };
 use crate::{
+    error::StartError,
     rpc::{Introduction, KnownCluster},
     runtime::injected_bug::injected,
     types::{ClusterId, NodeId, Token},
@@ -153,57 +145,92 @@ pub(super) fn earlier_generations(view: View<'_>, own: ClusterId) -> Vec<SeenClu
     clusters
 }
 
-/// The clusters at the addresses in the settings that are no generation of the own one. An empty agent with a fixed list would join them,
-/// whichever names their members have.
+/// The clusters that the agent's own list leads to, and that are no generation of the own one. Without data, it would join
+/// them.
 pub(super) fn listed_unrelated_clusters(view: View<'_>, own: ClusterId) -> Vec<SeenCluster<'_>> {
-    let mut clusters = view.clusters();
-    clusters.retain(|seen| seen.is_in_source && !seen.known.id.has_same_origin(own));
+    let mut clusters = other_clusters(view, own);
+    clusters.retain(|seen| {
+        !seen.known.id.has_same_origin(own) && seen.hosts.iter().any(|host| view.round.hosts.contains(*host))
+    });
     clusters
 }
 
+/// Whether the rules for a trial apply to this agent.
+fn relies_on_list(agent: &Introduction) -> bool {
+    injected!(TrialReplacesCluster => return false);
+    is_candidate(agent) && has_complete_list(agent)
+}
+
+/// Whether this newer cluster may take the place of the own one, as soon as it has a leader.
+pub(super) fn may_replace(view: View<'_>, newer: &SeenCluster<'_>, own: ClusterId) -> bool {
+    if !relies_on_list(view.own) {
+        return true;
+    }
+
+    let mut members = view.answered_of(newer.known.id).map(|(_, member)| member);
+    let is_only_member = members.clone().any(|member| member.is_only_member);
+    if is_only_member && (has_leader(view, own) || !newer.known.has_leader) {
+        return false;
+    }
+    members.any(|member| view.covers(member, view.own))
+}
+
+/// Whether members of this older cluster won't follow the own one, because this agent's list lacks them.
+pub(super) fn is_spared(view: View<'_>, older: &SeenCluster<'_>) -> bool {
+    view.members_of(older.known.id)
+        .any(|(_, member)| relies_on_list(member) && !view.covers(view.own, member))
+}
+
+/// Whether this newer cluster may not replace the own one, and will stop when that one works.
+pub(super) fn is_trial(view: View<'_>, newer: &SeenCluster<'_>, own: ClusterId) -> bool {
+    let will_stop =
+        |(_, member): (_, &Introduction)| member.is_only_member || view.has_hosts_of(view.own, member);
+    !may_replace(view, newer, own) && view.members_of(newer.known.id).all(will_stop)
+}
+
 /// The loss of the own cluster, if one of these newer ones replaces it.
-pub(super) fn replacement(newer: &[SeenCluster<'_>]) -> Option<Loss> {
+pub(super) fn replacement(view: View<'_>, newer: &[SeenCluster<'_>], own: ClusterId) -> Option<Loss> {
     injected!(OlderClusterGoesOn => return None);
-    let successor = newer.iter().find(|seen| seen.can_take_over())?;
+    let successor = newer.iter().find(|seen| seen.can_take_over() && may_replace(view, seen, own))?;
     Some(Loss::Replaced(successor.known.id))
 }
 
-/// The cluster to which a provisional one gives way: the working one with the largest tokens.
-pub(super) fn newest_working_cluster<'a>(
-    context: &Context,
-    view: View<'a>,
-    own: ClusterId,
-) -> Option<SeenCluster<'a>> {
-    let has_fixed_list = !context.rules.has_discovery();
-    let mut working = other_clusters(view, own);
-    working.retain(|seen| seen.can_take_over() || has_fixed_list && seen.known.has_leader);
-    working.into_iter().max_by_key(|seen| (seen.known.tokens_above, seen.known.id))
-}
-
-/// Whether this agent has joined founders in memory, and they have started again without the cluster.
-pub(super) fn has_outlived_founders(
-    context: &Context,
-    view: View<'_>,
-    own: ClusterId,
-    voters: &Voters,
-) -> bool {
-    let rules = &context.rules;
-    if has_leader(view, own) || !voters.are_mostly_in_memory() || !voters.are_replaced_in(view) {
-        return false;
+/// The error that stops this agent, if its cluster is a trial beside a working one.
+pub(super) fn refuse_trial(view: View<'_>, cluster: OwnCluster) -> Option<StartError> {
+    let View { own, round } = view;
+    if !relies_on_list(own) {
+        return None;
     }
 
-    // The votes in memory may be those of joiners, beside a durable founder. Then a disaster recovery may need this
-    // directory. Settings that name no founders can't tell, so the founders' next cluster must show it.
-    match rules.founding {
-        Founding::AsFounder => false,
-        Founding::ByOthers => voters
-            .members
-            .values()
-            .all(|voter| voter.in_memory || !rules.fixed_addresses.contains(&voter.addr)),
-        Founding::WithoutFounders => {
-            !rules.has_discovery() && !listed_unrelated_clusters(view, own).is_empty()
+    let clusters = view.clusters();
+    let may_be_stranger = |id: ClusterId| {
+        round.possible_twins.contains(&id)
+            || clusters.iter().any(|seen| seen.known.id == id && seen.verdict == Verdict::Strangers)
+    };
+    for (host, member) in view.answered() {
+        let Some(other) = member.cluster else { continue };
+        let works = other.has_leader && other.tokens_above.is_some();
+        if !works
+            || other.id.has_same_origin(cluster.id)
+            || is_newer(&other, cluster)
+            || may_be_stranger(other.id)
+        {
+            continue;
+        }
+
+        // A stale record in the name of another fleet must not stop this one.
+        let is_kin = view.kinship(member) == Kinship::Same || round.listing.is_plain;
+        let is_listed_there = is_kin && relies_on_list(member) && view.has_hosts_of(member, own);
+
+        let hosts = vec![host.clone()];
+        if own.is_only_member && round.hosts.contains(host) {
+            return Some(StartRefusal::OnlyMember { own: cluster.id, hosts }.into_error(other.id));
+        }
+        if is_listed_there && !view.covers(own, member) {
+            return Some(StartRefusal::Trial { own: cluster.id, hosts }.into_error(other.id));
         }
     }
+    None
 }
 
 /// The agents of this cluster that have answered, and this one.
@@ -221,9 +248,8 @@ pub(super) fn has_leader(view: View<'_>, cluster: ClusterId) -> bool {
 }
 
 /// Whether this agent or another member that has answered takes part in elections. An agent in `Opening` doesn't.
-/// One that doesn't say it counts as running.
 pub(super) fn has_running_member(view: View<'_>, cluster: ClusterId) -> bool {
-    members(view, cluster).any(|member| member.standing.is_none_or(|standing| standing.is_running))
+    members(view, cluster).any(is_running)
 }
 
 /// What a later generation means for an agent.
@@ -254,8 +280,7 @@ impl RecoveryWatch {
         let mut later = later_generations(view, own);
         later.retain(|it| it.is_in_source && !has_leader(view, own.id));
 
-        // An agent that doesn't say whether it runs counts as running.
-        let running = members(view, own.id).filter(|it| it.standing.is_none_or(|it| it.is_running));
+        let running = members(view, own.id).filter(|member| is_running(member));
         let running: BTreeSet<NodeId> = running.map(|member| member.node).collect();
         let may_elect =
             2 * voters.members.keys().filter(|voter| running.contains(voter)).count() > voters.members.len();
@@ -320,12 +345,6 @@ pub(super) fn strays(view: View<'_>, newer: &[SeenCluster<'_>]) -> Vec<Stray> {
     let hosts = newer.iter().flat_map(|seen| &seen.hosts);
     let agents = hosts.filter_map(|host| view.round.agents.get_key_value(*host));
     agents.map(|(host, agent)| Stray { name: agent.member.agent.clone(), host: host.clone() }).collect()
-}
-
-/// The wait for these clusters, if they are all provisional.
-pub(super) fn wait_for_provisional(clusters: &[SeenCluster<'_>]) -> Option<Wait> {
-    let are_provisional = !clusters.is_empty() && clusters.iter().all(|it| it.is_provisional);
-    are_provisional.then(|| WaitFor::EndOfOlderLeases.at(members_of(clusters)))
 }
 
 /// The hosts of these clusters, for a [`Wait`].

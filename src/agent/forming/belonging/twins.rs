@@ -28,7 +28,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// What the lists say about another cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Tie {
-    /// This agent's source of peers leads to a member, or the lists can't tell.
+    /// This agent's source of peers leads to a member, a member's settings name this agent, or the lists can't tell.
     Firm,
     /// Only a remembered host or the list of another agent connects the two.
     Weak,
@@ -55,6 +55,11 @@ pub(super) fn tie(view: View<'_>, cluster: ClusterId) -> Tie {
         |host: &String| round.listing.hosts.contains(host) && !round.listing.remembered.contains(host);
     let is_hint = |host: &String| !round.hosts.contains(host) && !round.beyond_source.contains(host);
     if members().any(|(host, _)| is_listed(host) || is_hint(host)) {
+        return Tie::Firm;
+    }
+
+    // An address in the settings of a member is no leftover of an earlier DNS answer.
+    if members().any(|(_, member)| member.discover.contains(&own.member.addr)) {
         return Tie::Firm;
     }
 

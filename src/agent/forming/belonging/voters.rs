@@ -8,21 +8,10 @@
 //! | *replaced* | an agent with its name answers under another node id, or another node answers at its address |
 //! | *absent* | it is silent, and many answers of a complete list lack it, which once had it |
 //! | *ended* | it is replaced or absent |
-//! | *awaited* | it has ended, but is durable, and no durable agent has replaced it: its directory may return |
-//! | *gone* | it has ended, and is not awaited |
 //!
 //! An agent forgets its cluster when so many voters have ended that no majority is left. For that cluster, this is the
 //! same as a crash. Only replaced voters let the agent form the next cluster with fewer agents than expected
 //! (`newcomer.rs`).
-//!
-//! # Durable voters
-//!
-//! A durable voter outlives its process. Say that the durable voters a, b and c crash, and DNS drops them. If the
-//! learners d, e and f, which run in memory, formed a cluster and later stopped, no trace of it would remain. a, b and
-//! c would return, and grant its names at once, with smaller tokens.
-//!
-//! **So an agent that could help to form such a cluster keeps the old one while the awaited voters could restore its
-//! majority.** A durable agent that replaces a voter ends the wait for that voter, because it stores the next cluster.
 //!
 //! # No proof
 //!
@@ -52,8 +41,6 @@ pub(crate) struct Sightings {
     pub(crate) taken: BTreeSet<String>,
     /// The addresses that discovery has stopped listing.
     pub(crate) unlisted: BTreeSet<String>,
-    /// The name of each agent with a data directory that answered, by its address.
-    pub(crate) durable: BTreeMap<String, String>,
 }
 
 fn everybody(View { own, round }: View<'_>) -> impl Iterator<Item = (&String, &String, NodeId)> {
@@ -95,36 +82,9 @@ impl Voters {
         self.lack_majority(|node, voter| sightings.has_ended(node, voter))
     }
 
-    /// The durable voters that have ended, if their return would restore the majority.
-    pub(super) fn awaited(&self, sightings: &Sightings) -> Vec<&Member> {
-        let may_return = |voter: &Member| !voter.in_memory && !self.has_durable_successor(voter, sightings);
-        let is_gone = |node, voter: &Member| sightings.has_ended(node, voter) && !may_return(voter);
-
-        // During a change, the data directories may have only one of the two sets.
-        if self.sets.iter().all(|set| self.lack_majority_of(set, is_gone)) {
-            return Vec::new();
-        }
-
-        let ended = self.members.iter().filter(|(node, voter)| sightings.has_ended(**node, voter));
-        ended.map(|(_, voter)| voter).filter(|voter| may_return(voter)).collect()
-    }
-
-    /// An agent succeeds only one voter: that with its name, or else that with its address. Containers often swap their addresses.
-    fn has_durable_successor(&self, voter: &Member, sightings: &Sightings) -> bool {
-        let is_new_name = |name: &String| self.members.values().all(|other| other.agent != *name);
-        sightings.durable.values().any(|name| *name == voter.agent)
-            || sightings.durable.get(&voter.addr).is_some_and(is_new_name)
-    }
-
     /// The same as [`are_replaced_by`](Self::are_replaced_by) for the agents in this round.
     pub(super) fn are_replaced_in(&self, view: View<'_>) -> bool {
         self.are_replaced_by(everybody(view))
-    }
-
-    /// Whether so many voters have become new members that no majority is left, whatever their storage.
-    pub(super) fn have_left_in(&self, view: View<'_>) -> bool {
-        let sightings = Sightings::of(everybody(view));
-        self.lack_majority(|node, voter| sightings.is_replaced(node, voter))
     }
 
     /// Whether too few voters are left by replacements alone, if agents with these names, addresses and node ids run.
@@ -139,11 +99,7 @@ impl Voters {
     }
 
     fn lack_majority(&self, has_ended: impl Fn(NodeId, &Member) -> bool) -> bool {
-        self.sets.iter().any(|set| self.lack_majority_of(set, &has_ended))
-    }
-
-    fn lack_majority_of(&self, set: &BTreeSet<NodeId>, has_ended: impl Fn(NodeId, &Member) -> bool) -> bool {
         let is_left = |node: &&NodeId| self.members.get(node).is_none_or(|voter| !has_ended(**node, voter));
-        set.iter().filter(is_left).count() <= set.len() / 2
+        self.sets.iter().any(|set| set.iter().filter(is_left).count() <= set.len() / 2)
     }
 }

@@ -5,7 +5,7 @@
 //!
 //! | decision | function |
 //! | --- | --- |
-//! | form a cluster, or talk to the other founders | `Newcomer::form`, [`Founders::choose`](super::founders::Founders::choose) |
+//! | form a cluster | `Newcomer::form`, [`Founders::choose`](super::founders::Founders::choose) |
 //! | let a stored cluster go on | `Opening::find_obstacle` |
 //! | count the time in which a cluster can elect no leader | `RecoveryWatch::judge` |
 //! | give up a cluster because of a round | `Context::give_up` |

@@ -10,13 +10,9 @@ impl Driver {
     pub(super) fn log_notice(&self, notice: &Notice) {
         let agent = &self.settings.name;
         let backends = &self.settings.backends;
-        let message = notice.message(backends.is_durable());
+        let message = notice.message();
         match notice {
             Notice::OldCopy(reason) => tracing::warn!(dir = backends.storage_name(), reason, "{message}"),
-            Notice::AlreadyFormed { by, cluster } if backends.is_durable() => {
-                tracing::warn!(by, %cluster, "{message}");
-            }
-            Notice::AlreadyFormed { by, cluster } => tracing::info!(by, %cluster, "{message}"),
             Notice::Conflict { own, other, hosts } if own.has_same_origin(*other) => {
                 tracing::error!(%agent, %own, %other, ?hosts, "{message}");
             }
@@ -41,7 +37,6 @@ impl Driver {
             (Loss::MajorityEnded, _) => {
                 tracing::warn!(%agent, "{loss}; the leases are lost, and this agent joins or forms a new cluster");
             }
-            (Loss::GaveWay(_), _) => tracing::warn!(%agent, "{loss}; this agent joins that one"),
             (Loss::Replaced(_), Data::Running(_)) => tracing::error!(
                 %agent,
                 older,

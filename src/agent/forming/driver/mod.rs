@@ -32,7 +32,6 @@ use crate::{
         context::NodeContext, live_state::LiveState, progress_log::ProgressLog, settings::AgentSettings,
     },
     error::StartError,
-    lease::slow_link_allowance,
     rpc::RequestError,
     runtime::{self, BoxFuture, Either},
     transport::Transport,
@@ -156,17 +155,12 @@ impl Driver {
         // The large futures are boxed, because a member often asks for its contact to the leader.
         let answer = match (question, data) {
             (Question::Meet, _) => Ok(Box::pin(self.meet(data)).await),
-            (Question::CheckDirectory(addresses), _) => Box::pin(self.check_directory(data, addresses)).await,
-            (Question::Promise, _) => self.wait_for_promise().await,
-            (Question::Agree, _) => Ok(Box::pin(self.agree()).await),
-            (Question::Form(founders), _) => Box::pin(self.form(founders)).await.map(Event::Formed),
-            (Question::Status(address), _) => Box::pin(self.ask_status(&address)).await,
-            (Question::ContactStatuses, _) => Ok(Box::pin(self.ask_contacts()).await),
-            (Question::Join(cluster), _) => self.join(cluster).await,
-            (Question::Timeout, _) => {
-                runtime::sleep(2 * slow_link_allowance(&*self.transport)).await;
-                Ok(Event::TimedOut)
+            (Question::CheckDirectory(addresses), _) => {
+                Ok(Event::Checked(Box::pin(self.check.ask(&*self.transport, &self.live, addresses)).await))
             }
+            (Question::Promise, _) => self.wait_for_promise().await,
+            (Question::Form(founders), _) => Box::pin(self.form(founders)).await.map(Event::Formed),
+            (Question::Join(cluster), _) => self.join(cluster).await,
             (Question::Report(reports), _) => Ok(Box::pin(self.report(data, reports)).await),
             (Question::LeaderContact, Data::Running(node)) => Ok(own_cluster::leader_contact(node)),
             (Question::RollCall { is_whole }, Data::Running(node)) => {

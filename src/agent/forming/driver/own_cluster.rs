@@ -1,13 +1,12 @@
 //! Reads what a node has of its cluster, and tells newer clusters of its leases.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
 use super::Driver;
 use crate::{
     agent::{
         context::NodeContext,
         forming::belonging::{
-            copy_check::Directory,
             protocol::{Event, LeaderContact, Loss, Report, RunningNode, StoredCluster},
             succession::OwnCluster,
             voters::Voters,
@@ -32,7 +31,7 @@ pub(in crate::agent) enum Data<'a> {
 }
 
 pub(super) fn describe(node: &NodeContext) -> RunningNode {
-    let NodeContext { live, consensus, replica, .. } = node;
+    let NodeContext { consensus, replica, .. } = node;
     let members = consensus.membership().members;
     let last_token = replica.read().table().last_token();
     let voters =
@@ -42,7 +41,6 @@ pub(super) fn describe(node: &NodeContext) -> RunningNode {
         is_leader: consensus.leadership().is_leader,
         has_commands: consensus.has_commands(),
         last_token,
-        seen_token: live.seen_token.get(),
         voters: Voters { members: map_of(voters), sets: consensus.voter_sets() },
         members: members.into_values().map(|seat| seat.member.addr).collect(),
     }
@@ -54,6 +52,7 @@ pub(super) fn leader_contact(NodeContext { consensus, .. }: &NodeContext) -> Eve
         age: consensus.silence(),
         learner_delay: consensus.learner_delay(),
         leads_quorum: consensus.has_recent_quorum_ack(),
+        are_voters_in_memory: consensus.is_in_memory(),
         has_commands: consensus.has_commands(),
     })
 }
@@ -63,11 +62,7 @@ impl Driver {
     pub(in crate::agent) fn opened(&self, data: Data<'_>) -> Result<Event, StartError> {
         let Self { settings, bootstrapper, check, .. } = self;
         let directory = settings.backends.is_durable().then(|| check.describe(&self.live, bootstrapper));
-        let may_be_replaced =
-            |directory: &Directory| directory.is_unused_recovery || directory.voters.are_mostly_in_memory();
-        let needs_rounds = settings.discovery().is_some() || directory.as_ref().is_some_and(may_be_replaced);
-        let stored = if needs_rounds { self.read_stored(data)? } else { None };
-        Ok(Event::Opened { directory, stored })
+        Ok(Event::Opened { directory, stored: self.read_stored(data)? })
     }
 
     /// Applies the whole log, which takes its time.
@@ -79,18 +74,6 @@ impl Driver {
             StoppedMember::read(recovered).map_err(|error| self.settings.backends.unreadable_log(&error))?;
         let members = members.into_values().map(|seat| seat.member.addr).collect();
         Ok(Some(StoredCluster { cluster: OwnCluster { id, last_token: table.last_token() }, members }))
-    }
-
-    pub(super) async fn check_directory(
-        &self,
-        data: Data<'_>,
-        addresses: BTreeSet<String>,
-    ) -> Result<Event, StartError> {
-        let mut answers = self.check.ask(&*self.transport, &self.live, addresses).await;
-        if answers.is_outdated && self.live.belonging.stance().stored_token.is_none() {
-            answers.outdated = self.read_stored(data)?;
-        }
-        Ok(Event::Checked(answers))
     }
 
     /// The leases of this cluster, for a newer one. See [`Report::granted_after`].
@@ -144,7 +127,7 @@ impl Driver {
     /// The agent brings the length of its leases into its next cluster, because a report can get lost.
     pub(super) fn remember_leases(&self, data: Data<'_>, loss: Loss) {
         let granted_after = match loss {
-            Loss::NeverFormed | Loss::NoMemberFound | Loss::NoLog | Loss::OldCopy | Loss::GaveWay(_) => {
+            Loss::NeverFormed | Loss::NoMemberFound | Loss::NoLog | Loss::OldCopy => {
                 return;
             }
             Loss::MajorityEnded | Loss::Replaced(_) => None,

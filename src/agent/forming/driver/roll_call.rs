@@ -28,12 +28,8 @@ enum Found {
     Agent {
         name: String,
         node: NodeId,
-        in_memory: bool,
     },
-    OtherCluster {
-        /// The name of the agent, if it can replace a durable voter.
-        durable_name: Option<String>,
-    },
+    OtherCluster,
     Nothing,
 }
 
@@ -51,21 +47,21 @@ impl Driver {
         voters
     }
 
-    /// Asks the voters, and the agents in the settings.
+    /// Asks the voters, and the listed agents.
     pub(super) async fn call_roll(&self, node: &NodeContext, is_whole: bool) -> Event {
         let voters = self.voters(node);
         let own_address = self.live.address.get();
-        let resolver = self.live.resolver.as_ref();
         let of_voters: Vec<&String> = voters.members.values().map(|voter| &voter.addr).collect();
-        let mut sightings = Sightings::default();
-        if let Some(resolver) = resolver {
-            let unlisted =
-                resolver.unlisted(&*self.transport, &own_address, of_voters.clone(), Certainty::ManyAnswers);
-            sightings.unlisted = unlisted.await.into_iter().cloned().collect();
-            sightings.taken.insert(own_address.clone());
-        }
+        let resolver = &self.live.resolver;
+        let unlisted =
+            resolver.unlisted(&*self.transport, &own_address, of_voters.clone(), Certainty::ManyAnswers);
+        let mut sightings = Sightings {
+            unlisted: unlisted.await.into_iter().cloned().collect(),
+            taken: BTreeSet::from([own_address.clone()]),
+            ..Sightings::default()
+        };
 
-        let known = self.live.listed_addresses();
+        let known = resolver.last_hosts();
         // A contact may show that the cluster lives, but never that a voter has ended: it may be a stranger with the same name.
         let mut contacts = self.live.belonging.kin();
         contacts.retain(|contact| !known.contains(contact) && !of_voters.contains(&contact));
@@ -92,26 +88,16 @@ impl Driver {
             match found {
                 Found::LivingMember => has_living_member = true,
                 _ if contacts.contains(address) => {}
-                Found::Agent { name, node, in_memory } => {
-                    if !in_memory {
-                        sightings.durable.insert(address.clone(), name.clone());
-                    }
+                Found::Agent { name, node } => {
                     sightings.running.insert(name, node);
-                    // Founders keep their names, and may swap their addresses.
-                    sightings.taken.extend(resolver.map(|_| address.clone()));
-                }
-                Found::OtherCluster { durable_name } => {
                     sightings.taken.insert(address.clone());
-                    if let Some(name) = durable_name {
-                        sightings.durable.insert(address.clone(), name);
-                    }
                 }
+                Found::OtherCluster => drop(sightings.taken.insert(address.clone())),
                 Found::Nothing => {}
             }
         }
         Event::RollCall(Box::new(RollCall {
             is_voter: voters.members.contains_key(&self.node_id),
-            is_learner_only: self.settings.learner_only,
             unasked: due - others.len(),
             silent,
             voters,
@@ -129,29 +115,11 @@ impl Driver {
                 Ok(BootstrapResponse::Hello { cluster, may_forget: false, .. }) if cluster == Some(own) => {
                     Found::LivingMember
                 }
-                Ok(BootstrapResponse::Hello { node, agent, in_memory, .. }) => {
-                    Found::Agent { name: agent, node, in_memory }
-                }
+                Ok(BootstrapResponse::Hello { node, agent, .. }) => Found::Agent { name: agent, node },
                 _ => Found::Nothing,
             },
-            Err(CallError::NotSent { reason, .. }) if reason.is_other_cluster() => {
-                Found::OtherCluster { durable_name: self.durable_name_at(address).await }
-            }
+            Err(CallError::NotSent { reason, .. }) if reason.is_other_cluster() => Found::OtherCluster,
             Err(_) => Found::Nothing,
         }
-    }
-
-    /// The name of the agent at this address, if it is durable and may count as the replacement of a durable voter
-    /// (`belonging/voters.rs`).
-    ///
-    /// The agent is a member of another cluster. Founders with empty directories bootstrap without this agent, which
-    /// would otherwise wait for their old directories for ever.
-    async fn durable_name_at(&self, address: &str) -> Option<String> {
-        let agent = self.meetings.meet(address).await.ok()?;
-
-        // If both agents have discovery names, the roll call needn't decide. The rounds find the other cluster, and can
-        // tell whether it is of this fleet (`belonging/kinship.rs`).
-        let have_names = self.settings.discovery().is_some() && !agent.discover.is_empty();
-        if have_names || agent.member.in_memory { None } else { Some(agent.member.agent) }
     }
 }

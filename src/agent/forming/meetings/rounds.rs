@@ -1,6 +1,9 @@
 //! Makes the calls of one round. The machine chooses them (`belonging/round_calls.rs`).
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use futures_util::future::join_all;
 
@@ -15,7 +18,7 @@ use crate::{
             contacts::Hints,
             kinship::View,
             reasons::Hindrance,
-            round::{ListKind, Round, Settling},
+            round::{Round, Settling},
             round_calls::{Members, Situation},
             sampling::SAMPLE_SIZE,
         },
@@ -53,27 +56,26 @@ impl Meetings {
         let mut late = BTreeSet::new();
         for (answer, host) in join_all(meetings).await.into_iter().zip(&calls.hosts) {
             if let Err(failure) = &answer {
-                if !failure.is_silent {
+                if failure.is_refusal() {
                     refusing.insert(host.clone());
                 } else if self.transport.handshake_state(host).is_open() {
                     late.insert(host.clone());
                 }
             }
-            answers.push(answer.map_err(|failure| failure.reason));
+            answers.push(answer.map_err(|failure| failure.reason()));
         }
 
         let own = self.introduction(None);
         let mut round = self.live.belonging.lock().handle_answers(&own, calls, answers, &late);
         round.refusing = refusing;
 
-        if let Some(resolver) = &self.live.resolver {
-            self.compare_with_sources(resolver, &mut round);
-            if !self.keeps_address(resolver, running, &round) {
-                self.follow_own_address(&resolver.discovery, &mut round, &known);
-            }
-            self.ask_secondary_hosts(&own, &mut round).await;
-            self.ask_witnesses(&own, &mut round).await;
+        let resolver = &self.live.resolver;
+        self.compare_with_sources(resolver, &mut round);
+        if !self.keeps_address(resolver, running, &round) {
+            self.follow_own_address(&resolver.discovery, &mut round, &known);
         }
+        self.ask_secondary_hosts(&own, &mut round).await;
+        self.ask_witnesses(&own, &mut round, running.is_none()).await;
         round.lacks_address = self.settings.is_unspecified(&self.live.address.get());
         round.was_too_short = !(round.silent.is_empty() && round.useless_hints.is_empty())
             && self.measured_answer_time() > 2 * first_answer_time;
@@ -88,11 +90,8 @@ impl Meetings {
             members: running.map(|consensus| self.members(consensus)),
             ..Situation::default()
         };
-        let Some(resolver) = &self.live.resolver else {
-            situation.listing.list = ListKind::Fixed;
-            return situation;
-        };
 
+        let resolver = &self.live.resolver;
         situation.listing = resolver.list(&*self.transport).await;
         if self.live.address.is_advertised {
             situation.own_hosts = situation.listing.hosts_of(&*self.transport, &situation.own_address).await;
@@ -225,9 +224,7 @@ impl Meetings {
                     .filter(|_| !is_unasked && !round.own_hosts.contains(&present))
                     .cloned()
             }
-            None if discovery.founders.is_empty() => {
-                self.settings.backends.simulated_address().filter(|it| *it != present)
-            }
+            None => self.settings.backends.simulated_address().filter(|it| *it != present),
             Some(bound) if bound.ip().is_unspecified() => {
                 let peers = round.agents.keys().chain(known.iter().filter(|member| **member != present));
                 loopback::own_address((bound, &present), peers, discovery.hints().iter())
@@ -252,7 +249,9 @@ impl Meetings {
         let within = self.measured_answer_time();
         let meetings = hosts.iter().map(|host| async move {
             match self.meet_as(host, self.bootstrapper.cluster(), within).await {
-                Err(failure) if failure.is_silent && dual_stack::has_no_listener(host, within).await => None,
+                Err(failure) if !failure.is_refusal() && dual_stack::has_no_listener(host, within).await => {
+                    None
+                }
                 result => Some(result),
             }
         });
@@ -266,39 +265,62 @@ impl Meetings {
 
                 // An agent there may have a cluster, so it blocks a bootstrap as at a listed host.
                 Some(Err(failure)) => {
-                    if !failure.is_silent {
+                    if failure.is_refusal() {
                         round.refusing.insert(host.clone());
                     }
-                    round.silent.insert(host, failure.reason);
+                    round.silent.insert(host, failure.reason());
                 }
             }
         }
         self.live.belonging.lock().handle_secondary_answers(own, round, answers);
     }
 
-    /// Asks the voters of contested clusters that have not answered in this round.
-    async fn ask_witnesses(&self, own: &Introduction, round: &mut Round) {
-        let contested = View { own, round }.contested().into_iter();
-        let contested: Vec<(ClusterId, String)> =
+    /// Asks members that have not answered in this round: the voters of contested clusters, and the members whose lists an agent
+    /// that `is_starting` must check.
+    async fn ask_witnesses(&self, own: &Introduction, round: &mut Round, is_starting: bool) {
+        let view = View { own, round };
+        let contested = view.contested().into_iter();
+        let contested: BTreeMap<ClusterId, String> =
             contested.filter_map(|it| Some((it.known.id, (*it.hosts.first()?).clone()))).collect();
-        for (cluster, host) in contested {
-            let members = match try_call_once(&*self.transport, &host, &Call::status(), self.answer_time())
-                .await
-            {
+        let mut clusters = contested.clone();
+        if is_starting {
+            clusters
+                .extend(view.clusters_to_check().into_iter().map(|(cluster, host)| (cluster, host.clone())));
+        }
+
+        for (cluster, host) in clusters {
+            let status =
+                try_call_once(&*self.transport, &host, &Call::status(), self.measured_answer_time()).await;
+            let mut members = match status {
                 Ok(Ok(status)) if status.cluster == cluster && !status.members.is_empty() => status.members,
+                // A later round must ask again.
                 _ => {
                     round.silent_voters.insert(cluster, 1);
+                    round.unchecked.insert(cluster);
                     continue;
                 }
             };
-            let has_answered = |node| round.agents.values().any(|agent| agent.node == node);
-            let voters: Vec<_> =
-                members.iter().filter(|member| member.voter && !has_answered(member.node)).collect();
-            let answers = join_all(voters.iter().map(|voter| self.meet(&voter.address))).await;
-            for (voter, answer) in voters.into_iter().zip(answers) {
+
+            // A sample leaves listed learners out on purpose, and no list needs to have the learners of a fleet with hints.
+            let asks_learners = is_starting && round.listing.is_complete() && own.expect.is_some();
+            members.retain(|member| {
+                let mut met = round.agents.values().chain(round.outsiders.values()).chain([own]);
+                let is_unlisted = !round.hosts.contains(&member.address);
+                (member.voter || asks_learners && is_unlisted) && !met.any(|agent| agent.node == member.node)
+            });
+
+            // Only the verdict on a contested cluster is worth a second wait for a silent host.
+            let is_contested = contested.contains_key(&cluster);
+            members.retain(|member| is_contested || !round.silent.contains_key(&member.address));
+
+            let answers = join_all(members.iter().map(|member| self.meet(&member.address))).await;
+            for (member, answer) in members.into_iter().zip(answers) {
                 match answer {
-                    Ok(agent) if agent.node == voter.node => round.witnesses.push(agent),
-                    _ => *round.silent_voters.entry(cluster).or_default() += 1,
+                    Ok(agent) if agent.node == member.node => round.witnesses.push(agent),
+                    _ if is_contested && member.voter => {
+                        *round.silent_voters.entry(cluster).or_default() += 1
+                    }
+                    _ => {}
                 }
             }
         }

@@ -31,7 +31,6 @@ pub(super) struct WaitingJoin {
 struct JoinBatch<'a> {
     listed: &'a BTreeMap<NodeId, Seat>,
     cluster_version: u8,
-    is_fixed: bool,
     changed: BTreeMap<NodeId, Member>,
 }
 
@@ -56,9 +55,6 @@ impl JoinBatch<'_> {
     }
 
     fn check_room(&self) -> Result<(), RequestError> {
-        if self.is_fixed {
-            return refused("the membership of this cluster is fixed, so no agent can join");
-        }
         let added = self.changed.keys().filter(|node| !self.listed.contains_key(node)).count();
         if self.listed.len() + added >= MEMBERS_MAX {
             return refused(format!(
@@ -147,7 +143,6 @@ impl MembershipManager {
             listed: &view.membership.members,
             // The view is based on a log that this leader has applied completely.
             cluster_version: self.lessor.cluster_version(),
-            is_fixed: self.is_fixed,
             changed: BTreeMap::new(),
         };
         let verdicts: Vec<_> = joins.iter().map(|join| batch.add(join.node, join.member.clone())).collect();
@@ -202,7 +197,7 @@ mod tests {
     }
 
     fn batch_for(listed: &BTreeMap<NodeId, Seat>) -> JoinBatch<'_> {
-        JoinBatch { listed, cluster_version: 0, is_fixed: false, changed: BTreeMap::new() }
+        JoinBatch { listed, cluster_version: 0, changed: BTreeMap::new() }
     }
 
     #[test]

@@ -1,16 +1,13 @@
-//! What the leader tells operators about zones and mixed storage, beyond the number of failures that the cluster survives.
+//! What the leader tells operators about zones, beyond the number of failures that the cluster survives.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::MembershipManager;
 use crate::{
-    raft::{Membership, Seat},
+    raft::Membership,
     rpc::{ClusterHealth, MemberReport},
     types::{NodeId, user},
 };
-
-const ONLY_FOUNDER: &str = "the only founder is in memory, so it has the only vote, and its restart ends the cluster with all \
-    leases; to survive that, give all agents AgentBuilder::discover and AgentBuilder::expect in place of the founder";
 
 /// The reachable members of one zone.
 #[derive(Default)]
@@ -30,33 +27,6 @@ impl MembershipManager {
 
         let reachable = members.iter().filter(|member| member.is_reachable(&self.timing));
         self.add_zone_risks(health, &membership, &reachable.map(|member| member.node).collect());
-
-        if !self.is_fixed
-            && let Ok(view) = self.view()
-        {
-            let cluster = view.cluster_view(self);
-            let awaited =
-                view.membership.members.iter().filter(|(node, _)| cluster.is_awaited_durable_agent(node));
-            health.warnings.extend(awaited.map(|(_, seat)| describe_awaited_durable_agent(seat)));
-
-            // Otherwise operators would wait for voters that no further agent can add.
-            if let Some(allowed) = cluster.voters_max_for_founders() {
-                health.expected_voters =
-                    self.settings.expected_voters().map(|expected| expected.min(allowed));
-                if allowed == 1 && view.members.len() > 1 {
-                    health.warnings.push(ONLY_FOUNDER.to_owned());
-                }
-            }
-            if let Some(allowed) = cluster.voters_max_for_durable_majority()
-                && let Some(expected) = self.settings.expected_voters().filter(|expected| allowed < *expected)
-            {
-                health.expected_voters = Some(allowed);
-                health.warnings.push(format!(
-                    "the cluster keeps {allowed} voters instead of {expected}, because most of them need data directories; give more \
-                     agents one (AgentBuilder::data_dir)"
-                ));
-            }
-        }
     }
 
     fn add_zone_risks(
@@ -95,24 +65,11 @@ impl MembershipManager {
         {
             health.warnings.push(format!(
                 "the loss of zone {} would stop the cluster, because it has {} of the {} reachable votes; if this lasts, spread the \
-                 agents and their data directories evenly over three zones or more (AgentBuilder::zone)",
+                 agents evenly over three zones or more (AgentBuilder::zone)",
                 user(name),
                 zone.votes,
                 health.reachable_voters
             ));
         }
     }
-}
-
-fn describe_awaited_durable_agent(Seat { member, is_voter }: &Seat) -> String {
-    let state = match (is_voter, member.learner_only) {
-        (true, true) => "has stopped, and keeps its vote",
-        (true, false) => "is unreachable, and keeps its vote",
-        (false, _) => "is unreachable, and stays a member",
-    };
-    format!(
-        "{} {state} because the cluster needs its data directory; start it again, or if it is gone for good, run `leasehold remove` \
-         before you stop another durable agent",
-        user(&member.agent)
-    )
 }

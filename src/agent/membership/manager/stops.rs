@@ -12,7 +12,7 @@
 //!
 //! # A goodbye
 //!
-//! A durable voter keeps its vote if nobody can take it, or if the durable majority needs it. The membership then
+//! A durable voter keeps its vote if nobody can take it. The membership then
 //! records that the voter has stopped on purpose: its *goodbye*. The record is the flag `learner_only` on a member that
 //! still votes, and reads as "wants no vote". So every later leader gives the vote to the next learner that may take
 //! it. When the member starts again, it registers with its own setting, which ends the goodbye.
@@ -122,7 +122,7 @@ impl MembershipManager {
                 return Ok(());
             }
 
-            if is_voter && departure != Departure::KeepsVote && manager.may_find_learner(&view) {
+            if is_voter && manager.may_find_learner(&view) {
                 return Err(RequestError::Unavailable("the leader has not reached its learners yet".into()));
             }
 
@@ -192,7 +192,7 @@ impl MembershipManager {
             Departure::Standby => cluster.standby_in_memory(node),
             Departure::MayReturn { voters_min } => cluster.stop_with_data(node, voters_min),
             // A member that leaves has a request of its own.
-            Departure::KeepsVote | Departure::Leave => None,
+            Departure::Leave => None,
         }
     }
 
@@ -227,13 +227,11 @@ impl MembershipManager {
         let cluster = view.cluster_view(self);
         let asked: Vec<(NodeId, Departure)> =
             lock(&self.stopping).iter().map(|(node, stop)| (*node, stop.departure)).collect();
-        let is_leaving = departure == Departure::Leave && self.settings.backends.is_durable();
         let has_voter = cluster.has_staying(true);
-        let has_learner =
-            if has_voter { cluster.has_staying(false) } else { cluster.may_get_successor(is_leaving) };
+        let has_learner = cluster.has_staying(false);
         let for_others =
             asked.into_iter().find_map(|(node, departure)| self.change_for_stop(view, node, departure));
-        let successor = || cluster.add_successor(is_leaving).filter(|_| !has_voter);
+        let successor = || cluster.add_successor().filter(|_| !has_voter);
         if let Some(change) = for_others.or_else(successor) {
             self.execute(view, change).await?;
         } else if !has_learner && (!has_voter || departure.needs_successor(view.count_voters())) {

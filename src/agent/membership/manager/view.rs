@@ -9,7 +9,7 @@ use std::{
 
 use super::{MembershipManager, not_leader, outages::Outages};
 use crate::{
-    agent::membership::planner::{ClusterView, MemberKind, MemberView},
+    agent::membership::planner::{ClusterView, MemberView},
     raft::{Member, Membership, Seat},
     rpc::RequestError,
     runtime::lock,
@@ -37,8 +37,6 @@ pub(super) struct Observation {
     first_seen: BTreeMap<NodeId, Moment>,
     /// When each member last changed its entry, as it does at a start.
     pub(super) registered: BTreeMap<NodeId, Moment>,
-    /// When the cluster last had a member in memory.
-    last_with_memory: Option<Moment>,
     pub(super) progress: BTreeMap<NodeId, LogProgress>,
 }
 
@@ -69,19 +67,12 @@ pub(super) struct MembershipView {
     pub(super) membership: Membership,
     pub(super) members: BTreeMap<NodeId, MemberView>,
     pub(super) now: Moment,
-    has_memory: bool,
     pub(super) observed_for: Duration,
 }
 
 impl MembershipView {
     pub(super) fn cluster_view<'a>(&'a self, manager: &'a MembershipManager) -> ClusterView<'a> {
-        ClusterView {
-            policy: &manager.policy,
-            now: self.now,
-            leader: manager.node,
-            members: &self.members,
-            has_memory: self.has_memory,
-        }
+        ClusterView { policy: &manager.policy, now: self.now, leader: manager.node, members: &self.members }
     }
 
     pub(super) fn count_voters(&self) -> usize {
@@ -147,7 +138,6 @@ impl MembershipManager {
             last_update: now,
             first_seen: BTreeMap::new(),
             registered: BTreeMap::new(),
-            last_with_memory: None,
             progress: BTreeMap::new(),
         }));
         observation.last_update = now;
@@ -155,17 +145,10 @@ impl MembershipManager {
         observation.registered.retain(|node, _| membership.members.contains_key(node));
         observation.progress.retain(|node, _| membership.members.contains_key(node));
 
-        if membership.members.values().any(|seat| seat.member.in_memory) {
-            observation.last_with_memory = Some(now);
-        }
-        let has_memory =
-            observation.last_with_memory.is_some_and(|at| now.since(at) < self.policy.forget_after);
-
         let ack_age = |node: &NodeId| replication.get(node).and_then(|replication| replication.last_ack_age);
         let (stopping, unlisted) = (self.stopping_members(&membership), lock(&self.unlisted).clone());
         let by_name = group_by(&membership, |member| &member.agent);
         let by_address = group_by(&membership, |member| &member.addr);
-        let founders = self.founders_in_memory(&membership);
         let mut members = BTreeMap::new();
         for (node, Seat { member, is_voter }) in &membership.members {
             let first_seen = *observation.first_seen.entry(*node).or_insert(now);
@@ -229,19 +212,12 @@ impl MembershipManager {
                     first_seen,
                 )
             });
-            let kind = match member.in_memory {
-                true if founders.contains(&member.addr) => MemberKind::FounderInMemory,
-                true => MemberKind::InMemory,
-                false => MemberKind::Durable,
-            };
             members.insert(
                 *node,
                 MemberView {
                     is_voter: *is_voter,
-                    kind,
                     zone,
                     may_vote: !member.learner_only && !stopping.contains(node),
-                    is_unlisted,
                     caught_up: last_ack_age.is_some()
                         && matched_index > 0
                         && self.consensus.log_length_between(matched_index, last_index) <= CAUGHT_UP_LAG_MAX,
@@ -262,7 +238,7 @@ impl MembershipManager {
                 "the leader doesn't know yet which members are reachable".into(),
             ));
         }
-        let view = MembershipView { term, membership, members, now, has_memory, observed_for };
+        let view = MembershipView { term, membership, members, now, observed_for };
         self.log_reachability(&view);
         self.note_outages(&view);
         Ok(view)
@@ -327,11 +303,6 @@ impl MembershipManager {
             return false;
         }
 
-        // Without discovery, most members announce no stop. Then only its length tells a failure from a restart.
-        if self.settings.discovery().is_none() && now.since(member.last_heard) < self.policy.dead_after {
-            return false;
-        }
-
         let is_due = voter
             .last_warning
             .is_none_or(|last| last < member.last_heard && now.since(last) >= WARNING_PAUSE);
@@ -359,7 +330,6 @@ mod tests {
             last_update: at(0),
             first_seen: BTreeMap::new(),
             registered: BTreeMap::new(),
-            last_with_memory: None,
             progress: BTreeMap::new(),
         };
         // (time, index of the member, index of the leader, stalled since)

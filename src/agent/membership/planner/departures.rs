@@ -26,10 +26,7 @@ impl ClusterView<'_> {
             return Some(remove_learner(node, ChangeReason::Requested));
         }
 
-        // A durable agent that leaves for good ends its part in the durable majority anyway. So the change may cost
-        // that majority if there is no other way.
-        let change =
-            self.without_voter(node, voters_min).or_else(|| self.ways_without(node, voters_min).next())?;
+        let change = self.without_voter(node, voters_min)?;
         Some(MembershipChange { remove: [node].into(), ..change })
     }
 
@@ -47,26 +44,16 @@ impl ClusterView<'_> {
     /// The change for a durable voter that stops, and may return: it becomes a learner, and another voter may as well,
     /// as in a [removal](Self::removal_of).
     ///
-    /// `None` if the member keeps its vote: no learner can take it, and fewer than `voters_min` would remain; or the
-    /// durable majority needs the vote; or a running founder in memory would lose its vote as well.
+    /// `None` if the member keeps its vote: no learner can take it, and fewer than `voters_min` would remain.
     pub(crate) fn stop_with_data(&self, node: NodeId, voters_min: usize) -> Option<MembershipChange> {
         let change = self.without_voter(node, voters_min)?;
-        if change.demote.iter().any(|voter| *voter != node && self.is_living_founder(voter)) {
-            return None;
-        }
-
         let voters = self.voters().len();
         let remaining = voters + change.promote.len() - change.demote.len();
         (remaining >= voters_min.min(voters)).then_some(change)
     }
 
-    fn without_voter(&self, node: NodeId, voters_min: usize) -> Option<MembershipChange> {
-        self.ways_without(node, voters_min)
-            .find_map(|way| self.change_voters(way.promote, way.demote, way.reason))
-    }
-
-    /// The changes that take the vote of this follower and keep the quorum, the best first. `others` are the voters
-    /// without the follower.
+    /// The best change that takes the vote of this follower and keeps the quorum. `others` are the voters without the
+    /// follower.
     ///
     /// | a learner can vote | number of `others` | changes |
     /// | --- | --- | --- |
@@ -75,10 +62,9 @@ impl ClusterView<'_> {
     /// | no | odd | only the follower loses its vote |
     /// | no | even, above `voters_min` | a second voter loses its vote too, an unreachable one first |
     /// | no | even, at most `voters_min` | only the follower loses its vote; a second voter too if `others` have no quorum |
-    fn ways_without(&self, node: NodeId, voters_min: usize) -> impl Iterator<Item = MembershipChange> + '_ {
+    fn without_voter(&self, node: NodeId, voters_min: usize) -> Option<MembershipChange> {
         let others = self.voters_after(&BTreeSet::new(), &[node].into());
-        let mut learners = self.best_learners(&others);
-        learners.retain(|learner| !self.breaks_founders_majority(&[*learner].into(), &[node].into()));
+        let learners = self.best_learners(&others);
         let mut ways = Vec::from_iter(learners.iter().map(|learner| ([*learner].into(), [node].into())));
 
         // An even number of voters remains only for the sake of the minimum.
@@ -100,9 +86,8 @@ impl ClusterView<'_> {
         if !others.contains(&self.leader) || !self.voters().contains(&node) {
             ways.clear();
         }
-        ways.into_iter().filter_map(|(promote, demote)| {
-            self.change_with_both_quorums(promote, demote, ChangeReason::Requested)
-        })
+        ways.into_iter()
+            .find_map(|(promote, demote)| self.change_voters(promote, demote, ChangeReason::Requested))
     }
 
     /// The members other than the leader that are reachable and may vote: the voters, or else the learners.
@@ -117,25 +102,9 @@ impl ClusterView<'_> {
         self.staying(is_voter).next().is_some()
     }
 
-    /// Whether [`add_successor`](Self::add_successor) has a change, at the latest when all learners have caught up.
-    pub(crate) fn may_get_successor(&self, is_leaving: bool) -> bool {
-        let is_allowed = |learner: NodeId| {
-            !self.breaks_durable_majority(&[learner].into(), &BTreeSet::new(), ChangeReason::Requested)
-        };
-        self.staying(false).any(|learner| is_leaving || is_allowed(learner))
-    }
-
-    /// The change that adds a voter, so that a leader that no other voter can follow may stop. `is_leaving`: whether the leader takes
-    /// a data directory out of the cluster for good.
-    pub(crate) fn add_successor(&self, is_leaving: bool) -> Option<MembershipChange> {
+    /// The change that adds a voter, so that a leader that no other voter can follow may stop.
+    pub(crate) fn add_successor(&self) -> Option<MembershipChange> {
         let learners = self.best_learners(&self.voters_after(&BTreeSet::new(), &[self.leader].into()));
-        let change = learners.iter().find_map(|learner| {
-            self.change_voters([*learner].into(), BTreeSet::new(), ChangeReason::Requested)
-        });
-
-        if change.is_none() && is_leaving {
-            return self.promotion_of(*learners.first()?);
-        }
-        change
+        self.promotion_of(*learners.first()?)
     }
 }

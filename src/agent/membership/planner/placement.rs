@@ -1,33 +1,23 @@
-//! Puts the votes where they survive. There are two goals, and the first goes before the second:
+//! Spreads the votes, so that no zone has so many that its loss ends the quorum.
 //!
-//! 1. Most voters are durable (`durable_majority.rs`).
-//! 2. No zone has so many votes that its loss ends the quorum.
-//!
-//! One [`Rank`] of sets of voters decides whom to promote and whom to demote. The voters don't grow out of the second goal, and
+//! One [`Rank`] of sets of voters decides whom to promote and whom to demote. The voters don't grow out of that goal, and
 //! they shrink if only fewer of them can reach it.
 //!
-//! A healthy voter is replaced only on the way to a *target*: a set of as many voters that reaches a goal which the present ones miss.
-//! So with one or two zones, no vote moves for their sake. No other target with as many durable agents keeps more of
-//! the present voters, and each step adds one of its members, so the steps end. The learner must be *proven*: it has
-//! answered throughout `dead_after`, and for longer each time that its zone fails again (`manager/outages.rs`, rule
-//! L11).
-//!
-//! Rejected: only steps that improve the rank. If a crowded zone has all durable voters, a durable agent in a second
-//! zone may have to replace its neighbour in memory, before a third zone can get a vote.
+//! A healthy voter is replaced only on the way to a *target*: a set of as many voters that reaches the goal, which the present
+//! ones miss. So with one or two zones, no vote moves for their sake. No other target keeps more of the present voters, and
+//! each step adds one of its members, so the steps end. The learner must be *proven*: it has answered throughout
+//! `dead_after`, and for longer each time that its zone fails again (`manager/outages.rs`, rule L11).
 
 use std::collections::BTreeSet;
 
-use super::{ChangeReason, ClusterView, MemberKind, MembershipChange};
+use super::{ChangeReason, ClusterView, MembershipChange};
 use crate::types::{NodeId, sort_by_key};
 
 /// How badly a set of voters is placed. The fields count in their order.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
-    /// How many more voters would have to be durable for the first goal.
-    missing_durable: usize,
-    /// The votes that would have to move to other zones for the second goal.
+    /// The votes that would have to move to other zones.
     excess_votes: usize,
-    in_memory: usize,
     /// The pairs of voters that share a zone.
     neighbours: usize,
 }
@@ -55,16 +45,10 @@ fn subsets(members: &[NodeId], count: usize) -> Vec<BTreeSet<NodeId>> {
 
 impl ClusterView<'_> {
     fn rank(&self, voters: &BTreeSet<NodeId>) -> Rank {
-        let mut rank = Rank {
-            missing_durable: self.missing_durable(voters),
-            excess_votes: 0,
-            in_memory: 0,
-            neighbours: 0,
-        };
+        let mut rank = Rank { excess_votes: 0, neighbours: 0 };
         for voter in voters {
             let earlier_neighbours = self.count_in_zone_of(voter, voters.range(..voter));
             rank.excess_votes += usize::from(earlier_neighbours >= zone_votes_max(voters.len()));
-            rank.in_memory += usize::from(!self.is_durable(voter));
             rank.neighbours += earlier_neighbours;
         }
         rank
@@ -76,7 +60,7 @@ impl ClusterView<'_> {
         others.filter(|other| zone_of(other) == zone).count()
     }
 
-    /// Whether these new votes would cost the second goal, although no setting, no founder and not the first goal needs them.
+    /// Whether these new votes would cost the spread, although no setting needs them.
     pub(super) fn crowds_zone_needlessly(
         &self,
         voters: &BTreeSet<NodeId>,
@@ -84,9 +68,7 @@ impl ClusterView<'_> {
     ) -> bool {
         let before = self.rank(voters);
         let after = self.rank(&(voters | promote));
-        let is_needed = voters.len() + promote.len() <= self.policy.voters_wanted
-            || promote.iter().any(|learner| self.is_living_founder(learner))
-            || before.missing_durable > 0 && after.missing_durable == 0;
+        let is_needed = voters.len() + promote.len() <= self.policy.voters_wanted;
 
         before.excess_votes == 0 && after.excess_votes > 0 && !is_needed
     }
@@ -108,13 +90,6 @@ impl ClusterView<'_> {
         count: usize,
     ) -> Vec<BTreeSet<NodeId>> {
         let mut ways = subsets(eligible, count);
-
-        // Neither goal is worth the vote of a founder in memory.
-        let founders =
-            |demote: &BTreeSet<NodeId>| demote.iter().filter(|it| self.is_living_founder(it)).count();
-        let fewest = ways.iter().map(founders).min();
-        ways.retain(|demote| Some(founders(demote)) == fewest);
-
         sort_by_key(&mut ways, |demote| {
             (
                 // An unreachable voter adds nothing to a quorum.
@@ -131,54 +106,29 @@ impl ClusterView<'_> {
     /// then transfers the leadership.
     pub(super) fn replace_healthy_voter(&self) -> Option<MembershipChange> {
         let voters = self.voters();
-        let (target, reason) = self.target(&voters)?;
+        if self.rank(&voters).excess_votes == 0 {
+            return None;
+        }
+        let target = self.spread_voters(&voters, voters.len())?;
 
         let mut steps = Vec::new();
         for learner in target.difference(&voters) {
             for voter in voters.difference(&target) {
-                steps.extend(self.change_voters([*learner].into(), [*voter].into(), reason));
+                steps.extend(self.change_voters(
+                    [*learner].into(),
+                    [*voter].into(),
+                    ChangeReason::SpreadOverZones,
+                ));
             }
         }
 
         steps.into_iter().min_by_key(|step| {
             let rank = self.rank(&self.voters_after(&step.promote, &step.demote));
-            // A larger minority of durable voters would survive no power cut either.
-            let missing_durable =
-                if reason == ChangeReason::RestoreDurableMajority { rank.missing_durable } else { 0 };
-            (
-                missing_durable,
-                rank.excess_votes,
-                self.count_reachable(&step.demote),
-                step.demote.contains(&self.leader),
-            )
+            (rank.excess_votes, self.count_reachable(&step.demote), step.demote.contains(&self.leader))
         })
     }
 
-    fn target(&self, voters: &BTreeSet<NodeId>) -> Option<(BTreeSet<NodeId>, ChangeReason)> {
-        let rank = self.rank(voters);
-        let lacks_durable =
-            rank.missing_durable > 0 && self.candidates().any(|learner| self.is_durable(&learner));
-        if !lacks_durable && rank.excess_votes == 0 {
-            return None;
-        }
-
-        let has_durable_majority = |target: &BTreeSet<NodeId>| self.missing_durable(target) == 0;
-        let spread = self.most_durable_voters(voters, voters.len(), zone_votes_max(voters.len()));
-        if lacks_durable {
-            let anywhere = self.most_durable_voters(voters, voters.len(), voters.len());
-            if let Some(target) = spread.clone().into_iter().chain(anywhere).find(has_durable_majority) {
-                return Some((target, ChangeReason::RestoreDurableMajority));
-            }
-        }
-
-        let spread = spread?;
-        if rank.excess_votes == 0 || has_durable_majority(voters) && !has_durable_majority(&spread) {
-            return None;
-        }
-        Some((spread, ChangeReason::SpreadOverZones))
-    }
-
-    /// Reaches the second goal with fewer voters. It is one change, because a set on the way would grow again.
+    /// Reaches the spread with fewer voters. It is one change, because a set on the way would grow again.
     pub(super) fn shrink_for_zones(&self) -> Option<MembershipChange> {
         let voters = self.voters();
         if voters.len().is_multiple_of(2) || self.rank(&voters).excess_votes == 0 {
@@ -195,18 +145,7 @@ impl ClusterView<'_> {
             count + 2 > self.policy.voters_wanted && self.policy.voters_min.is_none_or(|min| *count >= min)
         };
         (3..voters.len()).step_by(2).rev().filter(is_enough).find_map(|count| {
-            let spread = self.most_durable_voters(&voters, count, zone_votes_max(count))?;
-
-            // The first goal would undo such a spread.
-            let anywhere = self.most_durable_voters(&voters, count, count)?;
-            if self.missing_durable(&spread) > 0 && self.missing_durable(&anywhere) == 0 {
-                return None;
-            }
-
-            // So would a founder in memory that needs a vote.
-            if self.members.keys().any(|node| self.is_living_founder(node) && !spread.contains(node)) {
-                return None;
-            }
+            let spread = self.spread_voters(&voters, count)?;
             self.change_voters(&spread - &voters, &voters - &spread, ChangeReason::SpreadOverZones)
         })
     }
@@ -217,37 +156,22 @@ impl ClusterView<'_> {
         self.may_vote(node) && self.is_reachable(node) && (is_proven || *node == self.leader)
     }
 
-    /// Chooses `count` members from these voters and the proven learners, with at most `per_zone` in each zone. `None` if that is
+    /// Chooses `count` members from these voters and the proven learners, so that they outlast each zone. `None` if that is
     /// impossible. With only such limits, the greedy choice is the best one.
-    fn most_durable_voters(
-        &self,
-        voters: &BTreeSet<NodeId>,
-        count: usize,
-        per_zone: usize,
-    ) -> Option<BTreeSet<NodeId>> {
+    fn spread_voters(&self, voters: &BTreeSet<NodeId>, count: usize) -> Option<BTreeSet<NodeId>> {
         let is_proven = |node: &NodeId| self.members.get(node).is_some_and(|member| member.is_proven);
-        let must_stay =
-            |node: &NodeId| voters.contains(node) && self.kind(node) == Some(MemberKind::FounderInMemory);
 
         let mut choices =
             Vec::from_iter(voters.iter().rev().copied().chain(self.candidates().filter(is_proven)));
         sort_by_key(&mut choices, |node| {
             let is_fit = self.is_reachable(node) && self.may_vote(node) && !self.is_flapping(node);
-            (
-                !must_stay(node),
-                !self.counts_as_durable(node),
-                !voters.contains(node),
-                !is_fit,
-                *node != self.leader,
-            )
+            (!voters.contains(node), !is_fit, *node != self.leader)
         });
 
         let mut chosen = BTreeSet::new();
         for node in choices {
-            if self.count_in_zone_of(&node, chosen.iter()) < per_zone {
+            if self.count_in_zone_of(&node, chosen.iter()) < zone_votes_max(count) {
                 chosen.insert(node);
-            } else if must_stay(&node) {
-                return None;
             }
 
             if chosen.len() == count {

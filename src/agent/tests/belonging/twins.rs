@@ -56,7 +56,7 @@ fn newcomer_whose_fleet_is_silent_does_not_join_a_cluster_that_may_only_remember
     scene.round.silent.insert("b".to_owned(), "silent".to_owned());
 
     let mut machine = Belonging::new(Rules::default(), Contacts::default());
-    machine.handle(Moment::ZERO, Event::Recovered(Commitment::None));
+    machine.handle(Moment::ZERO, Event::Recovered { is_member: false });
     let found = outcome(&mut machine, scene.meeting(RunningNode::default()));
     assert!(found.contains("which cluster is that of this fleet"), "{found}");
 }

@@ -8,7 +8,7 @@ use crate::{
     chaos::{
         environment::{
             backend::{ApplyRecorder, SimBackend},
-            dns::DNS_NAME,
+            dns::{DNS_NAME, RUNNING_NAME},
             gossip::CLUSTER_NAME,
         },
         executor::MachineClock,
@@ -20,8 +20,6 @@ use crate::{
 /// The number of election timeouts after which a silent voter counts as dead. A silent learner is removed after twice
 /// that time. This is nearly the shortest time allowed, so that both happen within a simulated minute.
 const DEAD_AFTER_ELECTIONS: u32 = 11;
-/// An agent that joins gets the addresses of all founders, and of at most this many others.
-const OTHER_ADDRESSES_MAX: usize = 2;
 
 impl SimCluster {
     pub(super) fn builder_of(&self, agent: usize, incarnation: u32) -> AgentBuilder {
@@ -46,14 +44,13 @@ impl SimCluster {
         let dead_after = timing.election_timeout_max * DEAD_AFTER_ELECTIONS;
 
         let name_of = self.0.slots.borrow()[agent].name_of.unwrap_or(agent);
-        let builder = Agent::builder(format!("agent-{name_of}"))
+        Agent::builder(format!("agent-{name_of}"))
             .listen(self.address(agent))
             .timing(timing)
             .quotas(config.quotas)
             .voters_max(config.voters_max)
             .dead_after(dead_after)
-            .forget_after(dead_after * 2);
-        if config.fixed_membership { builder.danger_fixed_membership() } else { builder }
+            .forget_after(dead_after * 2)
     }
 
     /// Adds the simulated clock, network and disk, and records each entry that the agent applies.
@@ -78,37 +75,35 @@ impl SimCluster {
         builder.clock(Arc::new(clock)).apply_listener(Arc::new(apply_recorder)).backend(Arc::new(backend))
     }
 
-    /// Adds the way in which it finds the others: hints, DNS, members to join, or founders.
+    /// Adds the way in which it finds the others: hints, DNS, or a list of founders.
     fn with_peers(&self, builder: AgentBuilder, agent: usize) -> AgentBuilder {
         // An agent under another DNS name belongs to another fleet, which has no hints.
         let dns_name = self.0.network.dns().name_of(agent);
         let hints = self.hints_of(agent).filter(|_| dns_name == DNS_NAME);
         let slot = &self.0.slots.borrow()[agent];
-        let founder_count = self.0.config.agents;
+        let mut builder = builder.learner_only(slot.learner_only);
 
         if let Some(hints) = hints {
-            let founders = slot.founders.iter().flatten().copied().map(first_address);
-            let builder = builder.peers(&hints).cluster_name(CLUSTER_NAME);
-            return builder.learner_only(slot.learner_only).founders(founders);
+            return builder.peers(&hints).cluster_name(CLUSTER_NAME);
         }
 
         if slot.discovers {
-            let builder = builder.discover([dns_name]).learner_only(slot.learner_only);
+            let builder = builder.discover([dns_name]);
             return if let Some(expect) = slot.expect { builder.expect(expect) } else { builder };
         }
 
-        if slot.joins {
-            let own = self.address(agent);
-            let known = (0..self.count().min(founder_count + OTHER_ADDRESSES_MAX)).map(first_address);
-            return builder.join(known.filter(|other| *other != own)).learner_only(slot.learner_only);
+        if let Some(founders) = &slot.founders {
+            return builder.founders(founders.iter().copied().map(first_address));
         }
 
-        let founders = slot.founders.clone().unwrap_or_else(|| (0..founder_count).collect());
-        let missing = slot.missing_founders.clone();
-        injected!(MissingFounderAwaited => let missing = Vec::new());
-        builder
-            .founders(founders.into_iter().map(first_address))
-            .missing_founders(missing.into_iter().map(first_address))
+        // Spares may get votes, so the list must cover them. With their addresses, the founders would wait for them.
+        let config = &self.0.config;
+        let spares = (config.spares > 0).then(|| RUNNING_NAME.to_owned());
+        builder.allows_even_voters = true;
+        builder = builder
+            .discover((0..config.agents).map(first_address).chain(spares))
+            .advertise(self.address(agent));
+        if slot.joins { builder } else { builder.expect(config.agents) }
     }
 
     fn starts_in_memory(&self, agent: usize) -> bool {

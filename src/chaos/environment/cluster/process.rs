@@ -89,7 +89,7 @@ impl SimCluster {
         executor.switch_on(machine(agent));
         #[cfg(feature = "test-support")]
         executor.install_program(machine(agent), self.choose_release(agent));
-        network.dns().add(agent, address, disks[agent].clone(), tracer.now());
+        network.dns().add(agent, address, disks[agent].clone(), self.may_vote(agent), tracer.now());
     }
 
     /// Sets the newest format version that the agent's program knows, from its next start on.

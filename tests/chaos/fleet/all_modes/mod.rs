@@ -1,7 +1,7 @@
 //! One randomized simulation for all ways to get a cluster. A seed chooses the source of peers, the storage and a history, and draws
 //! the rest: the sizes, the order of the starts, and when addresses and hints arrive.
 //!
-//! The histories are a fresh start, a restart, an old or a cloned directory, a recovery with or without a rival, mixed storage,
+//! The histories are a fresh start, a restart, an old or a cloned directory, a recovery with or without a rival, learners in memory,
 //! strangers (`strangers.rs`), random restarts (`restarts.rs`), churn, and the random or lasting faults.
 //!
 //! | property | checked by |
@@ -33,20 +33,18 @@ enum Source {
     DnsWithInit,
     /// As with `--lan`, or with gossip.
     Hints,
-    FoundersWithHints,
     Founders,
 }
 
 impl Source {
-    const ALL: [Self; 5] =
-        [Self::Hints, Self::FoundersWithHints, Self::DnsWithExpect, Self::Founders, Self::DnsWithInit];
+    const ALL: [Self; 4] = [Self::Hints, Self::DnsWithExpect, Self::Founders, Self::DnsWithInit];
 
     fn has_hints(self) -> bool {
-        matches!(self, Self::Hints | Self::FoundersWithHints)
+        self == Self::Hints
     }
 
     fn has_founders(self) -> bool {
-        matches!(self, Self::Founders | Self::FoundersWithHints)
+        self == Self::Founders
     }
 
     fn needs_init(self) -> bool {
@@ -63,15 +61,13 @@ enum History {
     Recovered,
     /// A recovery beside an old cluster that has a quorum.
     Rivals,
-    /// Agents in memory join those with data directories.
+    /// Learners in memory join those with data directories.
     MixedStorage,
     TwinFleet,
     Rehearsal,
     LaterTrial,
     StrayAgent,
-    /// The only founder returns with a new disk.
-    NewDisk,
-    /// Random restarts and partitions, with joiners of both kinds.
+    /// Random restarts and partitions, with five agents.
     Restarts,
     /// Agents start and end at any pace, with faults.
     Churn,
@@ -106,12 +102,9 @@ fn cases() -> Vec<(Source, Storage, History)> {
     for source in [Source::DnsWithExpect, Source::DnsWithInit] {
         cases.extend([Disks, Memory].map(|storage| (source, storage, TwinFleet)));
     }
-    // Plain founders give way only before their first grant.
+    // `one_cluster.rs` and `edited_lists.rs` have the trials beside plain addresses.
     for source in Source::ALL.into_iter().filter(|source| *source != Source::Founders) {
         cases.extend([LaterTrial, StrayAgent].map(|history| (source, Disks, history)));
-    }
-    for source in [Source::Founders, Source::FoundersWithHints] {
-        cases.push((source, Disks, NewDisk));
     }
     for source in Source::ALL.into_iter().filter(|source| *source != Source::Hints) {
         cases.extend([Memory, Disks, Disks].map(|storage| (source, storage, Restarts)));
@@ -166,7 +159,6 @@ fn run_case(seed: u64, source: Source, storage: Storage, history: History) -> Re
         History::Recovered => run_on_site(setup, source, histories::recovered),
         History::Rivals => run_on_site(setup, source, histories::rivals),
         History::MixedStorage => run_on_site(setup, source, histories::mixed_storage),
-        History::NewDisk => run_on_site(setup, source, histories::founders_lose_their_disks),
         History::Restarts => run_on_site(setup, source, restarts::run),
         History::TwinFleet => run_on_site(setup, source, strangers::twin_fleet),
         History::Rehearsal => run_on_site(setup, source, strangers::rehearsal),
@@ -194,7 +186,7 @@ fn agents_of_one_fleet_end_in_one_cluster() {
 #[ignore = "takes long without optimisation; .ci/full runs it"]
 fn no_restart_gives_a_second_cluster() {
     let mut cases = cases();
-    cases.retain(|(.., history)| [History::NewDisk, History::Restarts].contains(history));
+    cases.retain(|(.., history)| *history == History::Restarts);
     run_seeds(seeds(cases.len() as u32, 200), |seed| {
         let (source, storage, history) = cases[seed as usize % cases.len()];
         run_case(seed, source, storage, history)

@@ -7,29 +7,17 @@ use std::time::Duration;
 use leasehold::chaos::NemesisOp;
 
 use super::{Source, site::Site};
-use crate::{
-    MS, S,
-    fleet::harness::{Storage, TTL_MAX},
-};
+use crate::{MS, S, fleet::harness::TTL_MAX};
 
 const AGENTS: usize = 5;
 
 pub(super) async fn run(site: &Site<'_>) {
     let all = Vec::from_iter(0..AGENTS);
-    let founders_in_memory =
-        site.source.has_founders() && (site.storage == Storage::Memory || site.pick(&[false, true]));
-    let first = if founders_in_memory { site.pick(&[1, 2, 3]) } else { 3 };
     for agent in all.iter().copied() {
         site.configure(agent, |builder| builder.ttl_max(TTL_MAX).default_dead_after().forget_after(300 * S));
-        if if agent < first { founders_in_memory } else { site.pick(&[false, true]) } {
-            site.keep_in_memory(agent);
-        }
     }
 
-    site.form(&all[..first]).await;
-    site.name_founders(&all[first..], &all[..first]);
-    site.start(first..AGENTS);
-    site.settled().await;
+    site.form(&all).await;
     site.keep_listed(all.clone());
     if site.source == Source::DnsWithInit {
         site.repeat_init();
@@ -43,7 +31,7 @@ pub(super) async fn run(site: &Site<'_>) {
             1 => site.stop(some.into_iter().filter(|agent| site.has_process(*agent))),
             2 => site.partition(&some, &others),
             3 => site.apply(NemesisOp::HealAll),
-            4 => restart(site, 0..first).await,
+            4 => restart(site, 0..3).await,
             _ => restart(site, some).await,
         }
         site.sleep(site.pick(&[Duration::ZERO, 200 * MS, 2 * S, 2 * TTL_MAX])).await;
@@ -52,13 +40,7 @@ pub(super) async fn run(site: &Site<'_>) {
     site.apply(NemesisOp::HealAll);
     site.stopped().await;
     site.start(all.iter().copied().filter(|agent| !site.has_process(*agent)));
-
-    // Votes in memory beside durable ones may end so that only an operator can go on.
-    if founders_in_memory || site.storage == Storage::Memory {
-        site.settled_within(60 * S).await;
-    } else {
-        site.sleep(3 * TTL_MAX).await;
-    }
+    site.settled_within(60 * S).await;
 }
 
 async fn restart(site: &Site<'_>, agents: impl IntoIterator<Item = usize>) {

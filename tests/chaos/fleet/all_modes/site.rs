@@ -22,7 +22,7 @@ use crate::{
 const SPARE_ADDRESSES: usize = 30;
 /// Calls of `init` at the same moment end within this time, if the hints have settled.
 const INIT_WITHIN: Duration = Duration::from_secs(6);
-/// The most voters of a simulated cluster, and so the most founders.
+/// The most voters of a simulated cluster.
 const VOTERS_MAX: usize = 5;
 /// One seed of this many has a large fleet, if its history allows any size. It has no common divisor with the number of cases.
 const LARGE_FLEET_PERIOD: u64 = 5;
@@ -51,7 +51,8 @@ impl<'a> Site<'a> {
 
     /// Three or five machines from this one on, or more than an agent asks at once.
     pub(super) fn machines(&self, first: usize) -> Vec<usize> {
-        let is_large = self.seed() % LARGE_FLEET_PERIOD == LARGE_FLEET_PERIOD - 1;
+        let is_large =
+            self.seed() % LARGE_FLEET_PERIOD == LARGE_FLEET_PERIOD - 1 && !self.source.has_founders();
         let size = if is_large { self.pick(&[9, 10, 11, 12]) } else { self.pick(&[3, 3, 5]) };
         (first..first + size).collect()
     }
@@ -61,10 +62,25 @@ impl<'a> Site<'a> {
         self.pick(&self.voters(0))
     }
 
-    /// Gives these agents the first of those founders, if the source has any.
+    /// Gives these agents a list of those addresses, if the source is one.
     pub(super) fn name_founders(&self, agents: &[usize], founders: &[usize]) {
         for agent in agents.iter().filter(|_| self.source.has_founders()) {
-            self.set_founders(*agent, founders.iter().copied().take(VOTERS_MAX));
+            self.set_founders(*agent, founders.iter().copied());
+        }
+    }
+
+    /// Prepares the lists for a further machine that may vote. Plain addresses take a rolling restart of the members.
+    pub(super) async fn make_room(&self, members: &[usize], agent: usize) {
+        if !self.source.has_founders() {
+            return;
+        }
+        let all = [members, &[agent]].concat();
+        self.name_founders(&all, &all);
+        for member in members {
+            self.stop([*member]);
+            self.stopped().await;
+            self.start([*member]);
+            self.settled().await;
         }
     }
 
@@ -96,7 +112,7 @@ impl<'a> Site<'a> {
         self.boot(agents, self.pick(&[Duration::ZERO, 4 * S, 13 * S])).await;
     }
 
-    /// Starts agents without data, of which the first are the founders, and waits for their cluster.
+    /// Starts agents without data, and waits for their cluster.
     pub(super) async fn form(&self, agents: &[usize]) -> ClusterId {
         self.name_founders(agents, agents);
         self.boot(agents, Duration::ZERO).await;
@@ -114,9 +130,6 @@ impl<'a> Site<'a> {
             let existing =
                 results.iter().filter(|it| matches!(it, Err(InitError::AlreadyFormed { .. }))).count();
             assert_eq!((formed, existing), (1, callers.len() - 1), "{results:?}");
-        } else if self.source == Source::FoundersWithHints {
-            // Founders, too, must wait for as long as addresses of dead machines keep arriving.
-            self.settled_hints_for(2 * S, agents).await;
         }
         let cluster = self.settled().await;
         let knows_voters = |agent: &usize| {
@@ -166,12 +179,5 @@ impl<'a> Site<'a> {
             }
         });
         self.within(30 * S, "all agents name the other cluster", join_all(reports)).await;
-    }
-
-    /// Waits until each of these agents gives this as the reason why it waits, or has not started.
-    pub(super) async fn all_say(&self, agents: &[usize], words: &str) {
-        let reason = |agent: usize| self.start_error(agent).or_else(|| self.handle(agent)?.waiting_for());
-        let all_do = || agents.iter().all(|agent| reason(*agent).is_some_and(|it| it.contains(words)));
-        self.until(30 * S, &format!("{agents:?} say {words:?}"), all_do).await;
     }
 }

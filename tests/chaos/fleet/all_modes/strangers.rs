@@ -164,7 +164,15 @@ pub(super) async fn later_trial(site: &Site<'_>) {
     let clusters = form_with_later_trial(site, &site.machines(0), &trial).await;
 
     site.boot_early(&trial).await;
-    assert_eq!(site.settled().await, clusters.trial);
+
+    // With a complete list, an only member replaces no working cluster.
+    if size == 1 && !site.source.has_hints() {
+        site.all_say(&trial, "of which it is the only member").await;
+        site.wipe(trial);
+        assert_eq!(site.settled().await, clusters.working);
+    } else {
+        assert_eq!(site.settled().await, clusters.trial);
+    }
 }
 
 /// One of the three agents of a later trial runs while the working cluster restarts.

@@ -12,20 +12,8 @@ pub(super) enum Source {
     /// Without `expect`. Each agent gets `init` whenever it waits.
     Init,
     Hints,
-    /// The first three agents.
+    /// The addresses of all agents that may vote.
     Founders,
-    /// So many of the first agents.
-    FewFounders(usize),
-}
-
-impl Source {
-    pub(super) fn founders(self) -> Option<usize> {
-        match self {
-            Self::Founders => Some(3),
-            Self::FewFounders(count) => Some(count),
-            Self::Dns | Self::Init | Self::Hints => None,
-        }
-    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -34,15 +22,8 @@ pub(super) enum Layout {
     /// Four disks, of which one is a learner.
     DisksWithLearner,
     Memory,
-    /// Three disks, and two agents in memory. All five vote.
-    Mixed,
-    /// The same with three voters. So the agents in memory begin as learners, and can take a vote at any time.
-    MixedWithLearners,
-    /// Three disks, and three agents in memory, which are enough for a bootstrap. Five vote.
-    ThreeOfEach,
-    FiveInMemory,
-    /// Three agents in memory, and two disks.
-    MemoryFirst,
+    /// Three disks, and two agents in memory that never vote.
+    LearnersInMemory,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -147,10 +128,7 @@ impl History {
             Disks => &[true; 3],
             DisksWithLearner => &[true; 4],
             Memory => &[false; 3],
-            Mixed | MixedWithLearners => &[true, true, true, false, false],
-            ThreeOfEach => &[true, true, true, false, false, false],
-            FiveInMemory => &[false; 5],
-            MemoryFirst => &[false, false, false, true, true],
+            LearnersInMemory => &[true, true, true, false, false],
         };
         disks
             .iter()

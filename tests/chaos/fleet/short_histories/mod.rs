@@ -40,19 +40,7 @@ const SAMPLED_PAUSES: [u64; 9] =
     [0, QUICKLY, QUICKLY, 1_000, 4_000, SETTLED, SETTLED, BEYOND_BOOTSTRAP, LONG];
 
 const SOURCES: [Source; 3] = [Dns, Hints, Founders];
-const LAYOUTS: [Layout; 5] = [Disks, Memory, Mixed, MixedWithLearners, ThreeOfEach];
-/// Further ways to form a cluster, for rule L12.
-const JOINERS_AND_INIT: [(Source, Layout); 9] = [
-    (FewFounders(1), Memory),
-    (FewFounders(1), Disks),
-    (FewFounders(1), MemoryFirst),
-    (FewFounders(2), FiveInMemory),
-    (Founders, FiveInMemory),
-    (Founders, MemoryFirst),
-    (Init, Memory),
-    (Init, Disks),
-    (Init, Mixed),
-];
+const LAYOUTS: [Layout; 5] = [Disks, Memory, LearnersInMemory, Disks, Memory];
 /// One sampled history of this many has slow links. It has no factor in common with the numbers of sources and layouts.
 const SLOW_LINKS_PERIOD: u64 = 4;
 
@@ -95,20 +83,6 @@ fn sampled_for(seed: u64, source: Source, layout: Layout) -> [History; 2] {
     with_both_endings(history)
 }
 
-pub(super) fn servers_stop_in_order(seed: u64) -> History {
-    History::new(seed, Dns, Mixed, &[(Stop, Agent(1), SETTLED), (Stop, AllOnDisks, SETTLED)], PowerCut)
-}
-
-pub(super) fn two_founders_are_away(seed: u64) -> History {
-    History::new(
-        seed,
-        Founders,
-        MixedWithLearners,
-        &[(Crash, Agent(0), SETTLED), (Crash, Agent(1), SETTLED)],
-        PowerCut,
-    )
-}
-
 fn check_every_history(source: Source, layouts: &[Layout]) {
     // A prime, so that the sample has both endings and all kinds of events.
     let stride = if effort() == Effort::Deep { 53 } else { 1 };
@@ -124,27 +98,25 @@ fn check_every_history(source: Source, layouts: &[Layout]) {
 #[test]
 #[ignore = "takes long without optimisation; .ci/full runs it"]
 fn every_history_of_two_events_with_dns() {
-    check_every_history(Dns, &[Disks, Memory, Mixed]);
+    check_every_history(Dns, &[Disks, Memory, LearnersInMemory]);
 }
 
 #[test]
 #[ignore = "takes long without optimisation; .ci/full runs it"]
 fn every_history_of_two_events_with_hints() {
-    check_every_history(Hints, &[Disks, Memory, Mixed]);
+    check_every_history(Hints, &[Disks, Memory, LearnersInMemory]);
 }
 
 #[test]
 #[ignore = "takes long without optimisation; .ci/full runs it"]
 fn every_history_of_two_events_with_founders() {
-    check_every_history(Founders, &[Disks, Memory, Mixed, MixedWithLearners]);
+    check_every_history(Founders, &[Disks, Memory, LearnersInMemory]);
 }
 
 #[test]
 #[ignore = "takes long without optimisation; .ci/full runs it"]
-fn every_history_of_two_events_with_joiners_or_init() {
-    for (source, layout) in JOINERS_AND_INIT {
-        check_every_history(source, &[layout]);
-    }
+fn every_history_of_two_events_with_init() {
+    check_every_history(Init, &[Disks, Memory]);
 }
 
 #[test]
@@ -155,11 +127,9 @@ fn sample_of_longer_histories() {
 
 #[test]
 #[ignore = "takes long without optimisation; .ci/full runs it"]
-fn sample_of_longer_histories_with_joiners_or_init() {
-    let histories = seeds(9, 180).flat_map(|seed| {
-        let (source, layout) = JOINERS_AND_INIT[seed as usize % JOINERS_AND_INIT.len()];
-        sampled_for(seed, source, layout)
-    });
+fn sample_of_longer_histories_with_init() {
+    let histories =
+        seeds(5, 100).flat_map(|seed| sampled_for(seed, Init, LAYOUTS[seed as usize % LAYOUTS.len()]));
     check(&Vec::from_iter(histories));
 }
 
@@ -168,7 +138,7 @@ fn sample_of_longer_histories_with_joiners_or_init() {
 #[ignore = "takes long without optimisation; .ci/full runs it"]
 fn two_events_for_whole_kinds_with_time_for_a_bootstrap() {
     let mut histories = Vec::new();
-    for start in seeds(1, 1).map(|seed| History::new(seed, Dns, ThreeOfEach, &[], Heal)) {
+    for start in seeds(1, 1).map(|seed| History::new(seed, Dns, LearnersInMemory, &[], Heal)) {
         for first in start.next_steps(&[], SETTLED).into_iter().map(|step| start.then(step)) {
             let steps = first.next_steps(&[], BEYOND_BOOTSTRAP);
             histories.extend(steps.into_iter().flat_map(|step| with_both_endings(first.then(step))));
@@ -196,38 +166,12 @@ fn agents_stop_in_turn_over_slow_links() {
 }
 
 #[test]
-#[ignore = "takes long without optimisation; .ci/full runs it"]
-fn absent_disk_keeps_the_majority_while_the_agents_in_memory_restart() {
-    check(&[Stop, Crash].map(|event| {
-        let steps =
-            [(event, Agent(1), SETTLED), (Stop, AllInMemory, QUICKLY), (Return, AllInMemory, SETTLED)];
-        History::new(0, Dns, ThreeOfEach, &steps, PowerCut)
-    }));
-}
-
-#[test]
-fn agents_in_memory_wait_for_disks_that_dns_has_dropped() {
+fn learners_in_memory_return_to_disks_that_dns_has_dropped() {
     let steps = [(Stop, AllOnDisks, SETTLED), (LeaveDns, AllOnDisks, BEYOND_BOOTSTRAP)];
-    check(&with_both_endings(History::new(0, Dns, ThreeOfEach, &steps, Heal)));
+    check(&with_both_endings(History::new(0, Dns, LearnersInMemory, &steps, Heal)));
 }
 
 #[test]
 fn one_history_of_each_source_ends_as_the_manual_says() {
     check(&Vec::from_iter((0..SOURCES.len() as u64).flat_map(sampled)));
-}
-
-#[test]
-fn disks_keep_their_majority_while_they_are_stopped() {
-    check(&[servers_stop_in_order(0), two_founders_are_away(0)]);
-}
-
-#[test]
-fn stopped_founders_keep_their_majority_for_longer_than_dead_ones() {
-    check(&[History::new(
-        0,
-        Founders,
-        Mixed,
-        &[(Stop, Agent(0), QUICKLY), (Stop, Agent(1), LONG)],
-        PowerCut,
-    )]);
 }

@@ -62,7 +62,7 @@ impl History {
                 Outcome::SameCluster => assert!(fleet.settled().await == first, "the cluster was replaced"),
                 Outcome::AnyCluster => _ = fleet.settled().await,
                 // All agents join a cluster that has survived, unless their list of founders is outdated.
-                Outcome::MayNeedOperator if promise.is_some() && self.source.founders().is_none() => {
+                Outcome::MayNeedOperator if promise.is_some() && self.source != Source::Founders => {
                     fleet.settled().await;
                 }
                 Outcome::MayNeedOperator => {
@@ -103,18 +103,19 @@ impl History {
     async fn form(&self, fleet: &Fleet) -> ClusterId {
         fleet.observer(|observer| observer.allows_two_clusters = oracle::allows_two_clusters(self));
         let machines = self.first_machines();
-        let voters_max =
-            if matches!(self.layout, Layout::MixedWithLearners | Layout::DisksWithLearner) { 3 } else { 5 };
+        let voters_max = if self.layout == Layout::DisksWithLearner { 3 } else { 5 };
+        let candidates = if self.layout == Layout::LearnersInMemory { 3 } else { machines.len() };
         for (agent, machine) in machines.iter().enumerate() {
             fleet.configure(agent, move |builder| {
-                let builder = builder.ttl_max(TTL_MAX).voters_max(voters_max);
+                let builder =
+                    builder.ttl_max(TTL_MAX).voters_max(voters_max).learner_only(agent >= candidates);
                 builder.default_dead_after().forget_after(300 * S)
             });
             if !machine.has_disk {
                 fleet.keep_in_memory(agent);
             }
-            if let Some(founders) = self.source.founders() {
-                fleet.set_founders(agent, 0..founders);
+            if self.source == Source::Founders {
+                fleet.set_founders(agent, 0..candidates);
             }
             if self.source == Source::Init {
                 fleet.set_discovery(agent, None);
@@ -122,18 +123,15 @@ impl History {
             }
         }
 
-        // Founders in memory keep most of the votes.
-        let founders_in_memory = self.source.founders().filter(|_| !machines[0].has_disk);
-        let voters_max = founders_in_memory.map_or(voters_max, |founders| 2 * founders - 1);
-
-        fleet.start(0..3);
+        let first = if self.source == Source::Founders { candidates } else { 3 };
+        fleet.start(0..first);
         if self.source == Source::Hints {
             init(fleet, 0).await.unwrap();
         }
-        await_voters(fleet, voters_max.min(3)).await;
+        await_voters(fleet, 3).await;
 
-        fleet.start(3..machines.len());
-        await_voters(fleet, machines.len().min(voters_max)).await;
+        fleet.start(first..machines.len());
+        await_voters(fleet, 3).await;
         let cluster = fleet.settled().await;
         fleet.sleep(200 * MS).await;
 
@@ -149,11 +147,7 @@ impl History {
     /// Returns the promise that still stands.
     async fn play(&self, fleet: &Fleet) -> Option<Promise> {
         let mut promise = ask_status(fleet).await;
-        let has_one_voter = fleet.voters(0).len() == 1;
-        assert!(
-            promise.is_some_and(|it| it.failures > 0 || has_one_voter),
-            "the new cluster survives nothing"
-        );
+        assert!(promise.is_some_and(|it| it.failures > 0), "the new cluster survives nothing");
 
         for effect in self.effects() {
             apply(fleet, &effect).await;

@@ -104,7 +104,7 @@ fn describe_votes_in_memory(survey: &Survey) -> Option<String> {
     }
 
     Some(format!(
-        "the cluster would not survive a power cut: it has {} of {} in memory ({}); if this lasts, add agents with --data-dir (founders keep their votes, so they need it themselves)",
+        "the cluster would not survive a power cut: it has {} of {} in memory ({}); give all agents that may vote --data-dir, or none",
         names.len(),
         counted(voters().count(), "vote"),
         escape(&names.join(", "))

@@ -39,9 +39,9 @@ const CLIENTS: &[(&str, &str)] = &[
     ("memory-budget 512", "json"),
 ];
 
-const AGENT: &str = "name=a listen=127.0.0.1:1 founder=127.0.0.1:1,127.0.0.1:2 missing-founder=127.0.0.1:2 \
+const AGENT: &str = "name=a listen=127.0.0.1:1 founder=127.0.0.1:1,127.0.0.1:2 \
                      join=127.0.0.1:2 learner-only voters-max=3 dead-after=30s forget-after=5m \
-                     danger-fixed-membership quota=leases=5 advertise=127.0.0.1:1 data-dir=data allow-member=a,b \
+                     quota=leases=5 advertise=127.0.0.1:1 data-dir=data allow-member=a,b \
                      allow-client=c allow-reader=d permissions=permissions.toml ttl=10s \
                      profile=default http=127.0.0.1:3 http-token-file=token log-format=text \
                      discover=agents:1 expect=3 leave-on-stop ttl-max=10s cluster-name=shop voters-min=3 zone=a";
@@ -90,10 +90,10 @@ const OTHERS: &[(&str, &str)] = &[
 ];
 
 /// Without `LEASEHOLD_`.
-const VARIABLES: &str = "ADVERTISE AGENT_NAME ALLOW_CLIENT ALLOW_MEMBER ALLOW_READER CONFIG CONNECT DANGER_FIXED_MEMBERSHIP \
+const VARIABLES: &str = "ADVERTISE AGENT_NAME ALLOW_CLIENT ALLOW_MEMBER ALLOW_READER CONFIG CONNECT \
                          DANGER_PLAINTEXT DATA_DIR DEAD_AFTER DISCOVER EXPECT FORGET_AFTER FOUNDER HTTP HTTP_TOKEN_FILE \
                          JOIN LEARNER_ONLY LEAVE_ON_STOP LISTEN LOCAL LOCAL_DIR LOG_FORMAT \
-                         MISSING_FOUNDER PERMISSIONS PROFILE QUOTA SECRET SECRET_FILE TICKET TICKET_FILE TLS_CA TLS_CERT \
+                         PERMISSIONS PROFILE QUOTA SECRET SECRET_FILE TICKET TICKET_FILE TLS_CA TLS_CERT \
                          TLS_KEY TTL TTL_MAX VOTERS_MAX CLUSTER_NAME VOTERS_MIN ZONE";
 
 fn commands_with_a_file() -> impl Iterator<Item = (&'static str, String)> {

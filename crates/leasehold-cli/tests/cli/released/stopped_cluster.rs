@@ -150,9 +150,10 @@ fn stopped_cluster_starts_without_one_member_and_keeps_its_format_until_that_ret
 fn founder_and_its_joiners_start_with_all_they_had() {
     let mut cluster = Cluster::recorded("0.2.0", "joiners", &MEMBERS);
     for _ in 0..2 {
-        cluster.start_with(&MEMBERS, |builder, member, [founder, ..]| match member {
-            "agent-0" => builder.founders([founder]),
-            _ => builder.join([founder]),
+        // Each list must have all agents that vote.
+        cluster.start_with(&MEMBERS, |builder, member, addresses| match member {
+            "agent-0" => builder.founders(addresses),
+            _ => builder.join(addresses),
         });
         cluster.wait_for_new_format();
         cluster.check();

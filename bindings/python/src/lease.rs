@@ -90,7 +90,7 @@ struct Shared {
     is_given_up: AtomicBool,
     /// Why the lease is stopped.
     stopped: SetOnce<LossReason>,
-    /// How many calls of `asyncio.to_thread` run under its block: see `leasehold/_block_threads.py`.
+    /// How many executor calls run under its block: see `leasehold/_block_threads.py`.
     threads: watch::Sender<usize>,
     /// Whether its block has ended before those threads. Then only their end releases it.
     is_kept_for_threads: AtomicBool,
@@ -146,24 +146,25 @@ impl Shared {
         *self.threads.borrow() > 0 || self.is_kept_for_threads.load(Ordering::Acquire)
     }
 
-    async fn release_after_threads(&self, exit_code: i32, patience: Duration) {
+    /// After an exception, the calls are the block's own work, which keeps the name for as long as it takes. After a normal end they
+    /// may belong to a task that is meant to run for ever.
+    async fn release_after_threads(&self, exit_code: i32, has_raised: bool, patience: Duration) {
         let mut threads = self.threads.subscribe();
         let mut ended = pin!(async { drop(threads.wait_for(|count| *count == 0).await) });
 
-        #[expect(clippy::disallowed_methods, reason = "an expiry is always safe")]
+        #[expect(clippy::disallowed_methods, reason = "decides only when the renewals end")]
         let is_late = tokio::time::timeout(patience, ended.as_mut()).await.is_err();
         if is_late {
             let lease = self.lease();
-            lease.leave_to_expire();
-            let watchdog = if lease.has_watchdog() { ", and its watchdog stays armed" } else { "" };
             tracing::warn!(
                 target: "leasehold",
-                "the lease on {:?} is left to expire{watchdog}, because a thread of `asyncio.to_thread` still runs {patience:?} \
-                 after the end of its block; let that thread end when `lease.check()` fails",
-                lease.name()
+                "the lease on {:?} {}, because an executor call that began in its block still runs {patience:?} after the end \
+                 of that block; let the call end when `lease.check()` fails, or start its task outside the block",
+                lease.name(),
+                if has_raised { "stays held" } else { "is left to expire" }
             );
-            // The release may still come in time to disarm the watchdog.
-            ended.await;
+            // Then the release only disarms a watchdog.
+            if has_raised { ended.await } else { lease.leave_to_expire() }
         }
 
         // Nobody waits for this release. Without an answer, it goes on in the background.
@@ -335,7 +336,7 @@ impl Lease {
     }
 
     /// As `release`. But while threads of the block run, it only stops the lease, and returns at once. The name and the watchdog
-    /// stay until those threads have ended. After `patience` seconds, the renewals end.
+    /// stay until those threads have ended; with the exit code 0, for at most `patience` seconds.
     fn end_block(&self, py: Python<'_>, exit_code: i32, patience: f64) -> PyResult<Call> {
         let shared = self.shared(py)?.clone();
         let patience = duration(patience)?;
@@ -343,6 +344,7 @@ impl Lease {
             return self.release(py, exit_code);
         }
 
+        let has_raised = exit_code != 0;
         let outcome = shared.check();
         let exit_code = if outcome.is_err() && exit_code == 0 { FAILED } else { exit_code };
         let reason = shared.lease().check().map_or_else(|lost| lost.reason, |()| LossReason::Released);
@@ -350,7 +352,7 @@ impl Lease {
         shared.is_kept_for_threads.store(true, Ordering::Release);
 
         Call::start_to_finish(py, async move {
-            shared.release_after_threads(exit_code, patience).await;
+            shared.release_after_threads(exit_code, has_raised, patience).await;
             Ok::<_, Failure>(())
         })?;
         Call::begin_here(py, async move { outcome })

@@ -80,7 +80,7 @@ fn lease_of<'py>(object: &Bound<'py, PyAny>) -> Option<Bound<'py, Lease>> {
 }
 
 /// `None` if the object has no lease, or has inherited it through a fork. Also while threads of the block run: the method
-/// decides which of them keep the name.
+/// leaves the release to their end.
 fn release(object: &Bound<'_, PyAny>, exit_code: i32) -> Option<Call> {
     lease_of(object).filter(|lease| !lease.get().has_threads())?.get().release(object.py(), exit_code).ok()
 }

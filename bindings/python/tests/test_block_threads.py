@@ -1,14 +1,17 @@
-"""A block that ends before its call of `asyncio.to_thread` keeps the name until that thread ends."""
+"""A block that ends before an executor call keeps the name until that call ends."""
 
 import asyncio
 import contextvars
+import multiprocessing
+import os
 import sys
 import threading
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import AsyncExitStack, suppress
 
 import leasehold
 import pytest
+from asgiref.sync import sync_to_async
 from conftest import LONG, PATIENCE, QUIET, revoke, wait_until, wait_until_free
 from leasehold import _block_threads
 
@@ -66,7 +69,22 @@ async def with_wait_for(write):
     await asyncio.wait_for(asyncio.to_thread(write), LONG)
 
 
-@pytest.mark.parametrize("call", [directly, shielded, gathered, with_wait_for])
+async def in_the_pool_of_the_loop(write):
+    await asyncio.get_running_loop().run_in_executor(None, write)
+
+
+async def in_an_own_pool(write):
+    await asyncio.get_running_loop().run_in_executor(ThreadPoolExecutor(1), write)
+
+
+async def as_django_does(write):
+    await sync_to_async(write)()
+
+
+CALLS = [directly, shielded, gathered, with_wait_for, in_the_pool_of_the_loop, in_an_own_pool, as_django_does]
+
+
+@pytest.mark.parametrize("call", CALLS)
 @pytest.mark.parametrize("block", ["async with lock", "async with lease", "with lock", "stack"])
 def test_cancelled_block_keeps_the_name(client, other, name, write, call, block):
     lock, leases = client.lock(name, ttl=LONG), []
@@ -147,7 +165,13 @@ async def other_part_of_gather_fails(write):
         await asyncio.gather(asyncio.to_thread(write), fail())
 
 
+async def leaves_its_task(write):
+    write.task = asyncio.create_task(in_an_own_pool(write))
+    await write.begun()
+
+
 WAYS_TO_GIVE_UP = [
+    leaves_its_task,
     times_out,
     wait_for_times_out,
     shield_times_out,
@@ -192,6 +216,28 @@ def test_thread_that_waits_for_the_loss_ends_with_the_block(client, other, name,
     wait_until_free(other, name)
 
 
+def test_call_in_a_process_pool_keeps_the_name(client, other, name, tmp_path):
+    pipe = tmp_path / "pipe"
+    os.mkfifo(pipe)
+
+    async def main(pool):
+        async with client.lock(name, ttl=LONG) as lease:
+            read = asyncio.get_running_loop().run_in_executor(pool, pipe.read_text)
+        with pipe.open("w") as writer:
+            assert other.holder(name).token == lease.token
+            writer.write("result")
+        assert await read == "result"
+
+    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
+        asyncio.run(main(pool))
+    wait_until_free(other, name)
+
+
+async def after(event, write):
+    await event.wait()
+    await asyncio.to_thread(write)
+
+
 def test_block_without_a_running_call_frees_the_name_before_it_ends(client, other, name, write):
     async def main():
         asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
@@ -202,10 +248,18 @@ def test_block_without_a_running_call_frees_the_name_before_it_ends(client, othe
                 await asyncio.to_thread(lambda: 1 / 0)
         assert other.holder(name) is None
 
-        # A task that the block leaves running on purpose. From now on, it has the only thread.
+        # Its call begins after the block. From then on, it has the only thread.
         async with lock:
-            background = asyncio.create_task(asyncio.to_thread(write))
-            await write.begun()
+            background = asyncio.create_task(after(has_left := asyncio.Event(), write))
+        has_left.set()
+        await write.begun()
+        assert other.holder(name) is None
+
+        closed_pool = ThreadPoolExecutor(1)
+        closed_pool.shutdown()
+        async with lock:
+            with pytest.raises(RuntimeError, match="shutdown"):
+                await asyncio.get_running_loop().run_in_executor(closed_pool, int)
         assert other.holder(name) is None
 
         never_run = []
@@ -238,7 +292,7 @@ def test_context_forgets_the_blocks_that_have_ended(client, name):
             for _ in range(50):
                 async with client.lock(name):
                     pass
-            assert [each._lease for each in _block_threads._open_blocks()] == [outer._native]
+            assert list(_block_threads._open_blocks()) == [outer]
 
         length, link = 0, contextvars.copy_context()[_block_threads._innermost]
         while link is not None:
@@ -270,14 +324,23 @@ def test_thread_that_outlasts_the_ttl_causes_no_kill(client, name, run):
 
 
 @on_linux
-def test_watchdog_kills_a_thread_that_never_ends(client, name, run):
-    code, errors = run(SLOW_THREAD.format(patience=0.1, seconds=LONG)).end()
-    assert code == -9 and "is left to expire, and its watchdog stays armed, because a thread of" in errors
-    wait_until(lambda: client.holder(name) is None)
-
-
-@on_linux
-def test_thread_that_ends_after_the_renewals_still_disarms_the_watchdog(run):
-    program = run(SLOW_THREAD.format(patience=0.1, seconds=0.5), QUIET)
+def test_call_that_outlasts_a_normal_end_lets_the_lease_expire_without_a_kill(client, name, run):
+    program = run(SLOW_THREAD.format(patience=0.1, seconds=6))
     assert program.line() == "the thread has ended"
-    assert program.end() == (0, "")
+    assert client.holder(name) is None
+    code, errors = program.end()
+    assert code == 0 and "is left to expire, because an executor call" in errors
+
+
+def test_call_keeps_the_name_of_a_failed_block_without_a_limit(client, other, name, write, monkeypatch, caplog):
+    monkeypatch.setattr(_block_threads, "PATIENCE_SECONDS", 0.01)
+
+    async def main():
+        with pytest.raises(ZeroDivisionError):
+            async with client.lock(name, ttl=LONG) as lease:
+                await leaves_its_task(write)
+                raise ZeroDivisionError
+        wait_until(lambda: "stays held" in caplog.text)
+        assert_kept_until_the_end_of(write, lease, other)
+
+    asyncio.run(main())

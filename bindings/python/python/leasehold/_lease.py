@@ -38,7 +38,6 @@ class Lease:
         self._handle = handle
         self._is_exclusive = True
         self._guards: list[TaskGuard] = []
-        self._threads: list[_block_threads.BlockThreads] = []
         self._users = LeaseUsers(handle, native)
         # By a call or by the end of a block. A failed transfer also gives the lease up, but is no release.
         self._was_released = False
@@ -237,17 +236,10 @@ class Lease:
         except LeaseLost:
             _held_leases.forget(self)
             raise
-        self._follow_threads()
-
-    def _follow_threads(self) -> None:
-        if (threads := _block_threads.BlockThreads.follow(self._native)) is not None:
-            self._threads.append(threads)
+        _block_threads.follow(self)
 
     def _release_block(self, *, has_failed: bool) -> _native.Call[None]:
-        """Begins the release, or leaves it to the end of the block's threads."""
-        if not has_failed:
-            for threads in self._threads:
-                threads.forget_background_calls()
+        """Begins the release, or leaves it to the end of the block's executor calls."""
         return self._native.end_block(int(has_failed), _block_threads.PATIENCE_SECONDS)
 
     def _end_block(self, kind: type[BaseException] | None, release: _native.Call[None] | None) -> None:

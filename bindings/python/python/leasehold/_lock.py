@@ -12,7 +12,7 @@ from contextlib import suppress
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, NoReturn, TypeVar, cast, overload
 
-from . import _events, _held_leases, _native, _orphaned_leases, _unused_locks
+from . import _block_threads, _events, _held_leases, _native, _orphaned_leases, _unused_locks
 from ._arguments import Duration, refuse_keywords, timeout_seconds
 from ._blocks import Block, Blocks, Exit, ExitMethod, find_entry
 from ._callers import Caller
@@ -68,9 +68,10 @@ class Lock:
     task, as a dependency of FastAPI does. If the lease is revoked, `check` fails at once, and the next holder waits
     until the block has ended or the lease has expired.
 
-    A cancellation or a timeout doesn't stop a call of `asyncio.to_thread`. So if a block ends before such a call that
-    it has awaited, `check` fails from then on, but the name and the watchdog stay until the thread ends. After a
-    minute, the lease is left to expire. To see these calls, the package wraps the event loop's `run_in_executor`.
+    A cancellation or a timeout doesn't stop a call of `run_in_executor`, `asyncio.to_thread` or `sync_to_async`. So if
+    a block ends before such a call that began in it, `check` fails from then on, but the name and the watchdog stay
+    until the call ends. A block that ends without an exception waits a minute at most; then its watchdog is disarmed,
+    and its lease expires. To see these calls, the package wraps the event loop's `run_in_executor`.
 
     A generator holds its lease until it is finished or closed. FastAPI's `StreamingResponse` leaves a synchronous
     generator open when the client hangs up, until the garbage collector finds it. Stream from an `async def` generator
@@ -331,7 +332,7 @@ class _Attempt:
     def enter(self, entry: Exit | Caller, is_guarded: bool) -> Lease:
         """Keeps the lease until its block ends."""
         lease = self._accept(has_block=True)
-        lease._follow_threads()
+        _block_threads.follow(lease)
         guard = TaskGuard(lease._native) if is_guarded else None
         self._block = Block(lease, guard, self._owner, entry if isinstance(entry, Caller) else None)
         self._lock._blocks.add(self._block, entry)

@@ -1,6 +1,6 @@
 //! [`Lease`], continued: for work that can't end at once. `renewer/stop.rs` has the side of the agent or client that stops.
 
-use std::{future::pending, sync::atomic::Ordering};
+use std::{future::pending, sync::atomic::Ordering, time::Duration};
 
 use super::Lease;
 use crate::{expiry::holder::LossReason, runtime};
@@ -17,6 +17,14 @@ impl Lease {
     #[doc(hidden)]
     pub fn expire_if_lost(&self) {
         self.context.renewer.expire_if_lost(&self.grant.id);
+    }
+
+    /// Ends the lease and its renewals for the reason of a stop. Returns how long the cluster keeps it without a release. Only for the
+    /// Python package, whose close comes before the stop.
+    #[doc(hidden)]
+    pub fn withdraw(&self, reason: LossReason) -> Duration {
+        self.state.end(reason);
+        self.state.held_until().since(self.state.clock().now())
     }
 
     /// Whether to stop working. That has three causes:

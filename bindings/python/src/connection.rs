@@ -2,21 +2,23 @@
 
 use std::{
     collections::BTreeMap,
+    future::poll_fn,
     ops::Deref,
+    pin::pin,
     sync::{
         Arc, Mutex,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicU64, Ordering},
     },
+    task::Poll,
 };
 
-use leasehold::{Agent, Client, ClusterHandle, diagnostics::Diagnostic, errors::LossReason};
+use leasehold::{Agent, Client, ClusterHandle, diagnostics::Diagnostic};
 use pyo3::prelude::*;
 
 use crate::{
-    call::Call,
+    closing::Closable,
     errors::rejected,
     http::HttpPorts,
-    lease::{Lease, release_at_close},
     permit_waits::PermitWaits,
     process::{Process, lock, pause_at_exit},
 };
@@ -27,15 +29,6 @@ pub(crate) enum AgentOrClient {
     Client(Client),
 }
 
-impl AgentOrClient {
-    async fn close(&self) {
-        match self {
-            Self::Agent(agent) => agent.shutdown().await,
-            Self::Client(client) => client.close().await,
-        }
-    }
-}
-
 /// The agents and clients of a process, until they have been dropped and closed.
 ///
 /// Python drops a local variable when `main` returns, just before the process ends. The agent in it is then still
@@ -43,43 +36,17 @@ impl AgentOrClient {
 #[derive(Default)]
 pub(crate) struct OpenConnections {
     next_key: AtomicU64,
-    /// Those with smaller keys are closed because the process ends.
-    closing_below: AtomicU64,
-    open: Mutex<BTreeMap<u64, AgentOrClient>>,
+    open: Mutex<BTreeMap<u64, Arc<Closable>>>,
 }
 
 impl OpenConnections {
     pub(crate) fn count(&self) -> usize {
         lock(&self.open).len()
     }
-}
 
-/// Marks all agents and clients of this process as closing.
-#[pyfunction]
-pub(crate) fn begin_close_all(py: Python<'_>) -> PyResult<()> {
-    let connections = &Process::current(py)?.connections;
-    connections.closing_below.store(connections.next_key.load(Ordering::Relaxed), Ordering::Release);
-    Ok(())
-}
-
-/// Releases these leases, and closes the marked agents and clients, at the same time.
-#[pyfunction]
-pub(crate) fn close_all(py: Python<'_>, to_release: Vec<Bound<'_, Lease>>) -> PyResult<Call> {
-    let process = Process::current(py)?;
-    let marked = ..process.connections.closing_below.load(Ordering::Acquire);
-    let open: Vec<_> =
-        lock(&process.connections.open).range(marked).map(|(_, inner)| inner.clone()).collect();
-    let release = release_at_close(&to_release);
-    Call::start_to_finish(py, async move {
-        release();
-        let closing: Vec<_> =
-            open.into_iter().map(|inner| process.runtime.spawn(async move { inner.close().await })).collect();
-        for task in closing {
-            // A panic has printed its message, and the others must still be awaited.
-            let _ = task.await;
-        }
-        Ok::<_, leasehold::Error>(())
-    })
+    pub(crate) fn all(&self) -> Vec<Arc<Closable>> {
+        lock(&self.open).values().cloned().collect()
+    }
 }
 
 /// Keeps an agent or client running. Dropping the last clone closes it in the background.
@@ -89,17 +56,15 @@ pub(crate) struct Connection(Arc<Shared>);
 struct Shared {
     process: &'static Process,
     key: u64,
-    inner: AgentOrClient,
-    is_closing: AtomicBool,
-    http_ports: HttpPorts,
+    closable: Arc<Closable>,
     permit_waits: PermitWaits,
 }
 
 impl Drop for Shared {
     fn drop(&mut self) {
-        let (process, key, inner) = (self.process, self.key, self.inner.clone());
+        let (process, key, closable) = (self.process, self.key, self.closable.clone());
         process.runtime.spawn(async move {
-            inner.close().await;
+            closable.stop().await;
             lock(&process.connections.open).remove(&key);
         });
     }
@@ -108,37 +73,34 @@ impl Drop for Shared {
 impl Connection {
     pub(crate) fn new(process: &'static Process, inner: AgentOrClient) -> Self {
         let key = process.connections.next_key.fetch_add(1, Ordering::Relaxed);
-        lock(&process.connections.open).insert(key, inner.clone());
-        Self(Arc::new(Shared {
-            process,
-            key,
-            inner,
-            is_closing: AtomicBool::new(false),
-            http_ports: HttpPorts::default(),
-            permit_waits: PermitWaits::default(),
-        }))
+        let closable = Closable::new(inner);
+        lock(&process.connections.open).insert(key, closable.clone());
+        Self(Arc::new(Shared { process, key, closable, permit_waits: PermitWaits::default() }))
+    }
+
+    pub(crate) fn closable(&self) -> &Arc<Closable> {
+        &self.0.closable
     }
 
     /// `None` for a client.
     pub(crate) fn agent(&self) -> Option<&Agent> {
-        match &self.0.inner {
+        match &self.0.closable.inner {
             AgentOrClient::Agent(agent) => Some(agent),
             AgentOrClient::Client(_) => None,
         }
     }
 
     pub(crate) fn http_ports(&self) -> &HttpPorts {
-        &self.0.http_ports
+        &self.0.closable.http_ports
     }
 
     pub(crate) fn permit_waits(&self) -> &PermitWaits {
         &self.0.permit_waits
     }
 
-    /// Whether Python has begun to close it: see `leasehold/_lease_users.py`.
+    /// Whether Python has begun to close it.
     pub(crate) fn is_closing(&self) -> bool {
-        let Shared { process, key, is_closing, .. } = &*self.0;
-        is_closing.load(Ordering::Acquire) || *key < process.connections.closing_below.load(Ordering::Acquire)
+        self.0.closable.is_closing()
     }
 
     pub(crate) fn check_open(&self, py: Python<'_>) -> PyResult<()> {
@@ -153,18 +115,15 @@ impl Connection {
         }))
     }
 
-    pub(crate) fn set_closing(&self, is_closing: bool) {
-        self.0.is_closing.store(is_closing, Ordering::Release);
-    }
-
-    /// Why its leases are lost when it is closed.
-    pub(crate) fn loss_at_close(&self) -> LossReason {
-        if self.agent().is_some() { LossReason::AgentStopped } else { LossReason::ClientClosed }
-    }
-
-    pub(crate) async fn close(&self) {
-        self.0.inner.close().await;
-        self.0.http_ports.close().await;
+    /// The result of the future, or `None` after a close. The stop itself may wait for a block that waits for this future.
+    pub(crate) async fn until_closed<T>(&self, future: impl Future<Output = T>) -> Option<T> {
+        let mut future = pin!(future);
+        let mut closed = pin!(self.0.closable.closed());
+        poll_fn(|context| match future.as_mut().poll(context) {
+            Poll::Ready(output) => Poll::Ready(Some(output)),
+            Poll::Pending => closed.as_mut().poll(context).map(|()| None),
+        })
+        .await
     }
 }
 
@@ -172,7 +131,7 @@ impl Deref for Connection {
     type Target = ClusterHandle;
 
     fn deref(&self) -> &ClusterHandle {
-        match &self.0.inner {
+        match &self.0.closable.inner {
             AgentOrClient::Agent(agent) => agent,
             AgentOrClient::Client(client) => client,
         }

@@ -17,9 +17,10 @@ use pyo3::{exceptions::PyValueError, prelude::*};
 
 use crate::{
     call::Call,
+    closing::{Caller, GRACE_PERIOD},
     connection::{AgentOrClient, Connection},
     errors::{Failure, inherited},
-    lease::{Lease, release_at_close},
+    lease::Lease,
     names::Names,
     own_leases::{OwnLeases, end_of_lookup},
     process::{Process, ProcessBound},
@@ -100,6 +101,7 @@ impl Handle {
         let mut request = names
             .request(&connection)
             .mode(mode)
+            .grace_period(GRACE_PERIOD)
             .metadata(options.metadata)
             .lock_delay(duration(options.lock_delay)?);
         if let Some(ttl) = options.ttl {
@@ -261,8 +263,9 @@ impl Handle {
 
     /// Watches the leader of an election.
     fn observe(&self, name: &str) -> PyResult<Observer> {
-        let election = self.connection()?.election(name);
-        Ok(Observer::new(election.map_err(|error| PyValueError::new_err(error.to_string()))?.observe()))
+        let connection = self.connection()?;
+        let election = connection.election(name).map_err(|error| PyValueError::new_err(error.to_string()))?;
+        Ok(Observer::new(election.observe(), connection))
     }
 
     /// Waits until an agent can acquire leases.
@@ -281,14 +284,16 @@ impl Handle {
         let connection = self.connection()?;
         Call::start(py, async move {
             let agent = connection.agent().ok_or_else(|| Failure::rejected("this is no agent".to_owned()))?;
-            Ok::<_, Failure>(agent.stopped().await)
+            Ok::<_, Failure>(stop_reason(&connection, agent).await)
         })
     }
 
     /// The same without waiting.
     fn stop_reason(&self) -> PyResult<Option<String>> {
         let connection = self.connection()?;
-        let poll = |agent: &Agent| match pin!(agent.stopped()).poll(&mut Context::from_waker(Waker::noop())) {
+        let poll = |agent: &Agent| match pin!(stop_reason(&connection, agent))
+            .poll(&mut Context::from_waker(Waker::noop()))
+        {
             Poll::Ready(reason) => Some(reason),
             Poll::Pending => None,
         };
@@ -335,38 +340,24 @@ impl Handle {
         })
     }
 
-    /// Marks the agent or client as closing. Call it before `leave` and `close`.
-    fn begin_close(&self) -> PyResult<()> {
-        self.connection()?.set_closing(true);
+    /// Makes an agent leave the cluster for good.
+    fn leave(&self, py: Python<'_>, caller: Caller) -> PyResult<Call> {
+        self.connection()?.closable().leave(py, caller)
+    }
+
+    fn close(&self, py: Python<'_>, caller: Caller) -> PyResult<Call> {
+        self.connection()?.closable().close(py, caller)
+    }
+
+    /// Leaves all leases to expire, so that a close waits for none.
+    fn give_up_leases(&self) -> PyResult<()> {
+        self.connection()?.closable().give_up(|_| true);
         Ok(())
     }
+}
 
-    /// Releases these leases, and makes an agent leave the cluster for good.
-    fn leave(&self, py: Python<'_>, to_release: Vec<Bound<'_, Lease>>) -> PyResult<Call> {
-        let connection = self.connection()?;
-        let has_ended_work = !to_release.is_empty();
-        let release = release_at_close(&to_release);
-        Call::start_to_finish(py, async move {
-            release();
-            let Some(agent) = connection.agent() else { return Ok(()) };
-            agent.leave().await.map_err(|error| {
-                // An agent that could not leave goes on.
-                connection.set_closing(false);
-                if has_ended_work { Failure::partial_leave(error) } else { error.into() }
-            })
-        })
-    }
-
-    /// Releases these leases, and stops the agent or client.
-    fn close(&self, py: Python<'_>, to_release: Vec<Bound<'_, Lease>>) -> PyResult<Call> {
-        let connection = self.connection()?;
-        let release = release_at_close(&to_release);
-        Call::start_to_finish(py, async move {
-            release();
-            connection.close().await;
-            Ok::<_, leasehold::Error>(())
-        })
-    }
+async fn stop_reason(connection: &Connection, agent: &Agent) -> String {
+    connection.until_closed(agent.stopped()).await.unwrap_or_else(|| "it was shut down".to_owned())
 }
 
 /// The leases of all pages.

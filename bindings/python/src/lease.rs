@@ -1,18 +1,17 @@
 //! [`Lease`]: a lease that Python holds.
 //!
-//! A close of its agent or client releases it only if that close counts as the program's release: see [`release_at_close`].
-//! Before the library has ended it, a close can *stop* it: then it is lost for Python. The end of a block does the same
-//! while threads of the block still run: see [`Lease::end_block`].
+//! A close of its agent or client *stops* it: then it is lost for Python, although the library may still renew it (`closing.rs`). The
+//! end of a block does the same while executor calls of the block still run: see [`Lease::end_block`].
 
 use std::{
     future::poll_fn,
     mem,
     pin::pin,
     sync::{
-        Arc, Mutex,
+        Arc, Mutex, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
-    task::{Context, Poll, Waker},
+    task::Poll,
     time::Duration,
 };
 
@@ -28,10 +27,10 @@ use tokio::sync::{SetOnce, watch};
 
 use crate::{
     call::Call,
+    closing::Caller,
     connection::Connection,
     errors::{Failure, lost_by_fork, rejected, to_python},
     handle::duration,
-    log,
     process::{ProcessBound, lock},
     reports::WaiterFields,
     waiter_tests::WaiterTests,
@@ -72,8 +71,10 @@ impl Drop for Lease {
         // lease would free the name of a lease that has ended, and disarm a watchdog.
         let lease = shared.lease();
         lease.expire_if_lost();
-        if lease.check().is_err() {
-            lease.leave_to_expire();
+        let is_kept_by_close =
+            shared.connection.is_closing() && shared.block().is_none() && !shared.is_shard();
+        if shared.check().is_err() && !is_kept_by_close {
+            shared.leave_to_expire();
         }
         if self.has_watchdog {
             mem::forget(shared.clone());
@@ -81,7 +82,7 @@ impl Drop for Lease {
     }
 }
 
-struct Shared {
+pub(crate) struct Shared {
     /// A failed transfer replaces it with an equal lease.
     lease: Mutex<Arc<leasehold::Lease>>,
     /// Locked during a transfer.
@@ -90,6 +91,8 @@ struct Shared {
     is_given_up: AtomicBool,
     /// Why the lease is stopped.
     stopped: SetOnce<LossReason>,
+    /// Who has entered its first block.
+    block: OnceLock<Caller>,
     /// How many executor calls run under its block: see `leasehold/_block_threads.py`.
     threads: watch::Sender<usize>,
     /// Whether its block has ended before those threads. Then only their end releases it.
@@ -102,9 +105,23 @@ struct Shared {
     connection: Connection,
 }
 
+impl Drop for Shared {
+    fn drop(&mut self) {
+        self.connection.closable().remove(self);
+    }
+}
+
 impl Shared {
-    fn lease(&self) -> Arc<leasehold::Lease> {
+    pub(crate) fn lease(&self) -> Arc<leasehold::Lease> {
         lock(&self.lease).clone()
+    }
+
+    pub(crate) fn block(&self) -> Option<Caller> {
+        self.block.get().copied()
+    }
+
+    pub(crate) fn is_shard(&self) -> bool {
+        self.shard.is_some()
     }
 
     fn check_not_stopped(&self) -> Result<(), Failure> {
@@ -118,28 +135,47 @@ impl Shared {
         Ok(self.lease().check()?)
     }
 
-    /// Returns whether the lease was valid. If it has ended before, that reason stays.
-    fn stop(&self) -> bool {
-        let is_valid = self.lease().check().is_ok();
-        if is_valid {
-            let _was_stopped = self.stopped.set(self.connection.loss_at_close());
+    /// Makes `check` fail, unless a shard's grace period does that. Ends the renewals if there is no block, and then returns the time
+    /// until the lease expires.
+    pub(crate) fn handle_close(&self) -> Option<Duration> {
+        if self.is_shard() {
+            return None;
         }
-        is_valid
+
+        // If it has ended before, that reason stays.
+        let lease = self.lease();
+        let reason = self.connection.closable().loss_at_close();
+        if lease.check().is_ok() {
+            let _was_stopped = self.stopped.set(reason.clone());
+        }
+        if self.block().is_some() { None } else { Some(lease.withdraw(reason)) }
     }
 
-    /// Keeps the name for work that a close may have missed, and says why the next holder has to wait.
-    fn leave_to_expire_if_closing(&self, cause: &str) {
-        if self.connection.is_closing() && self.stop() {
-            let lease = self.lease();
-            lease.leave_to_expire();
-            tracing::warn!(
-                target: "leasehold",
-                "the lease on {:?} is left to expire, because {cause}, so the next holder waits for up to {:?}; end the work \
-                 under a lease before you close its agent or client",
-                lease.name(),
-                lease.ttl()
-            );
-        }
+    pub(crate) fn leave_to_expire(&self) {
+        self.connection.closable().remove(self);
+        self.lease().leave_to_expire();
+    }
+
+    /// See [`Lease::release`].
+    pub(crate) fn release(self: Arc<Self>, py: Python<'_>, exit_code: i32) -> PyResult<Call> {
+        self.is_given_up.store(true, Ordering::Release);
+        Call::begin_here(py, async move {
+            // The end of its block was the release, and releasing again does nothing.
+            if self.is_kept_for_threads.load(Ordering::Acquire) {
+                return Ok(());
+            }
+
+            self.connection.closable().remove(&self);
+            let _transfer = self.transfer.lock().await;
+            let exit_code = if self.stopped.initialized() && exit_code == 0 { FAILED } else { exit_code };
+            let released = self.lease().release_with_exit_code(exit_code).await;
+            self.check_not_stopped()?;
+            match (released, self.lease().check()) {
+                // More important than a missing answer: the work was not protected until its end.
+                (_, Err(lost)) if lost.reason != LossReason::Released => Err(Failure::from(lost)),
+                (released, _) => released.map(drop).map_err(Failure::from),
+            }
+        })
     }
 
     fn has_threads(&self) -> bool {
@@ -168,6 +204,7 @@ impl Shared {
         }
 
         // Nobody waits for this release. Without an answer, it goes on in the background.
+        self.connection.closable().remove(self);
         let _transfer = self.transfer.lock().await;
         let _unconfirmed = self.lease().release_with_exit_code(exit_code).await;
     }
@@ -197,25 +234,6 @@ impl Shared {
             Poll::Pending => stopped.as_mut().poll(context).map(drop),
         })
         .await;
-    }
-}
-
-/// Stops the leases whose only user closes their agent or client. The returned function begins their releases, as those of failed
-/// work. Call it on the runtime, before the library's stop. A forked child leaves the leases of its parent alone.
-pub(crate) fn release_at_close(leases: &[Bound<'_, Lease>]) -> impl FnOnce() + Send + use<> {
-    let own = leases.iter().filter_map(|lease| lease.get().shared.get().ok());
-    // A thread of a block is a user, even if it has never touched the lease.
-    let own: Vec<_> = own.filter(|shared| !shared.has_threads()).cloned().collect();
-    for shared in &own {
-        shared.stop();
-    }
-
-    move || {
-        for shared in own {
-            // The first poll queues the release, so all of them go in batches. The stop waits for the answers.
-            let lease = shared.lease();
-            let _ = pin!(lease.release_with_exit_code(FAILED)).poll(&mut Context::from_waker(Waker::noop()));
-        }
     }
 }
 
@@ -253,6 +271,7 @@ impl Lease {
                 transfer: tokio::sync::Mutex::default(),
                 is_given_up: AtomicBool::new(false),
                 stopped: SetOnce::new(),
+                block: OnceLock::new(),
                 threads: watch::Sender::new(0),
                 is_kept_for_threads: AtomicBool::new(false),
                 shard,
@@ -288,39 +307,30 @@ impl Lease {
     /// Hands a new lease to the program. Releases it instead if its agent or client is closing, because no work has begun.
     fn accept(&self, py: Python<'_>) -> PyResult<()> {
         self.is_accepted.store(true, Ordering::Release);
-        let connection = &self.shared(py)?.connection;
-        if connection.is_closing() {
+        let shared = self.shared(py)?;
+        shared.connection.closable().add(shared);
+        if shared.connection.is_closing() {
             self.release(py, FAILED)?;
         }
-        connection.check_open(py)
+        shared.connection.check_open(py)
     }
 
-    /// Stops the lease if its agent or client is closing, so that each check fails. Returns whether it is closing.
-    fn stop_if_closing(&self) -> bool {
-        let Ok(shared) = self.shared.get() else { return false };
-        let is_closing = shared.connection.is_closing();
-        if is_closing {
-            shared.stop();
-        }
-        is_closing
-    }
-
-    /// For a new user of the lease, whom a close may have missed.
-    fn leave_to_expire_if_closing(&self, py: Python<'_>) -> PyResult<()> {
-        let Ok(shared) = self.shared.get() else { return Ok(()) };
-        let cause = "a thread has read its token or entered a block of it during the close";
-        log::with_messages(py, || shared.leave_to_expire_if_closing(cause))
+    /// From now on, a close lets the renewals go on until the lease is given up.
+    fn begin_block(&self, py: Python<'_>, caller: Caller) -> PyResult<()> {
+        self.shared(py)?.block.get_or_init(|| caller);
+        Ok(())
     }
 
     /// Ends a lease whose block will never end. That block closes no database either, so a watchdog stays armed, and a lease that
     /// is lost without a revocation is left to expire.
     pub(crate) fn abandon(&self, py: Python<'_>) -> PyResult<()> {
-        if !self.has_watchdog && !self.has_threads() {
-            self.shared(py)?.lease().expire_if_lost();
-            return self.release(py, FAILED).map(drop);
+        let shared = self.shared(py)?;
+        if self.has_watchdog || self.has_threads() {
+            shared.leave_to_expire();
+            return Ok(());
         }
-        self.shared(py)?.lease().leave_to_expire();
-        Ok(())
+        shared.lease().expire_if_lost();
+        self.release(py, FAILED).map(drop)
     }
 
     fn add_thread(&self) {
@@ -461,14 +471,15 @@ impl Lease {
             match shared.lease().transfer_shared(to).await {
                 Err(TransferError::NoSuchWaiter { lease, .. }) => {
                     *lock(&shared.lease) = Arc::new(*lease);
-                    shared.leave_to_expire_if_closing(
-                        "a transfer has returned it to its holder during the close",
-                    );
+                    if shared.connection.is_closing() {
+                        shared.handle_close();
+                    }
                     Ok(false)
                 }
                 Err(error) if shared.lease().has_watchdog() => Err(error.into()),
                 ended => {
                     shared.is_given_up.store(true, Ordering::Release);
+                    shared.connection.closable().remove(&shared);
                     ended.map(|_| true).map_err(Failure::from)
                 }
             }
@@ -478,23 +489,6 @@ impl Lease {
     /// Ends the lease now, or after a transfer that is under way. The release finishes whatever happens to the call,
     /// which raises `LeaseLost` if the lease was lost before.
     pub(crate) fn release(&self, py: Python<'_>, exit_code: i32) -> PyResult<Call> {
-        let shared = self.shared(py)?.clone();
-        shared.is_given_up.store(true, Ordering::Release);
-        Call::begin_here(py, async move {
-            // The end of its block was the release, and releasing again does nothing.
-            if shared.is_kept_for_threads.load(Ordering::Acquire) {
-                return Ok(());
-            }
-
-            let _transfer = shared.transfer.lock().await;
-            let exit_code = if shared.stopped.initialized() && exit_code == 0 { FAILED } else { exit_code };
-            let released = shared.lease().release_with_exit_code(exit_code).await;
-            shared.check_not_stopped()?;
-            match (released, shared.lease().check()) {
-                // More important than a missing answer: the work was not protected until its end.
-                (_, Err(lost)) if lost.reason != LossReason::Released => Err(Failure::from(lost)),
-                (released, _) => released.map(drop).map_err(Failure::from),
-            }
-        })
+        self.shared(py)?.clone().release(py, exit_code)
     }
 }

@@ -7,7 +7,7 @@
 //! | `call.rs` | waiting for a call, with threads, asyncio and gevent |
 //! | `settings.rs` | starting agents, and connecting clients |
 //! | `peers.rs` | lists of peers that the program keeps current |
-//! | `connection.rs`, `handle.rs` | the life of an agent or client, and its calls |
+//! | `connection.rs`, `handle.rs`, `closing.rs` | the life of an agent or client, its calls, and its close |
 //! | `http.rs`, `recorder.rs` | the HTTP ports of an agent; the metrics of the process |
 //! | `secret.rs`, `test_cluster.rs` | secrets and tickets; clusters for tests |
 //! | `lease.rs`, `watch.rs`, `fence.rs` | the library's types of these names |
@@ -21,6 +21,7 @@
 #![cfg_attr(not(test), warn(clippy::panic, clippy::unreachable))]
 
 mod call;
+mod closing;
 mod connection;
 mod errors;
 mod fence;
@@ -53,7 +54,7 @@ mod _native {
     #[pymodule_export]
     use crate::{
         call::Call,
-        connection::{begin_close_all, close_all},
+        closing::{close_all, finish_stops, has_leases},
         errors::error_message,
         fence::{Admission, Fence},
         handle::Handle,

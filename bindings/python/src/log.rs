@@ -122,14 +122,6 @@ pub(crate) fn log_to(messages: &'static Messages) {
     MESSAGES.set(Some(messages));
 }
 
-/// Passes on what this call logs in a thread of Python.
-pub(crate) fn with_messages(py: Python<'_>, call: impl FnOnce()) -> PyResult<()> {
-    let before = MESSAGES.replace(Some(Process::current(py)?.messages));
-    call();
-    MESSAGES.set(before);
-    Ok(())
-}
-
 /// Turns logging on.
 pub(crate) fn init() {
     // Fails only if it was turned on before.

@@ -67,7 +67,7 @@ impl Changes {
     /// `None` when the agent or client has stopped. Cancel-safe.
     async fn next(&mut self) -> Option<Change> {
         if self.next.is_none() {
-            self.next = self.watch.next().await;
+            self.next = self.connection.until_closed(self.watch.next()).await.flatten();
         }
 
         if let ChangeKind::CurrentLeases { complete: false, .. } = self.next.as_ref()?.kind {
@@ -143,19 +143,20 @@ impl Watch {
 
 /// A leader, or `None` while there is none.
 type Leadership = Option<LeaderFields>;
+type Leaders = (leasehold::elections::Observer, Connection);
 
 /// The leaders of an election.
 #[pyclass(frozen, module = "leasehold._native")]
 pub(crate) struct Observer {
-    stream: ProcessBound<Arc<Stream<leasehold::elections::Observer, Leadership>>>,
+    stream: ProcessBound<Arc<Stream<Leaders, Leadership>>>,
 }
 
 impl Observer {
-    pub(crate) fn new(observer: leasehold::elections::Observer) -> Self {
-        Self { stream: ProcessBound::new(Arc::new(Stream::new(observer))) }
+    pub(crate) fn new(observer: leasehold::elections::Observer, connection: Connection) -> Self {
+        Self { stream: ProcessBound::new(Arc::new(Stream::new((observer, connection)))) }
     }
 
-    fn stream(&self) -> PyResult<&Arc<Stream<leasehold::elections::Observer, Leadership>>> {
+    fn stream(&self) -> PyResult<&Arc<Stream<Leaders, Leadership>>> {
         self.stream.get().map_err(|parent| inherited("this observer", parent))
     }
 }
@@ -166,9 +167,10 @@ impl Observer {
     fn fill(&self, py: Python<'_>) -> PyResult<Call> {
         let stream = self.stream()?.clone();
         Call::start(py, async move {
-            let mut observer = stream.source.lock().await;
+            let (observer, connection) = &mut *stream.source.lock().await;
+            let next = connection.until_closed(observer.next());
             let fields = |leader: Option<leasehold::elections::Leader>| leader.map(LeaderFields::from);
-            Ok::<_, Failure>(stream.is_ready() || stream.put(observer.next().await.map(fields)))
+            Ok::<_, Failure>(stream.is_ready() || stream.put(next.await.flatten().map(fields)))
         })
     }
 

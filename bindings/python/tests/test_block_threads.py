@@ -280,10 +280,11 @@ def test_close_by_the_task_of_the_block_keeps_the_name(client, other, name, writ
         async with client.lock(name, ttl=LONG) as lease:
             await wait_times_out(write)
         await client.aclose()
-        write.may_end.set()
         assert other.holder(name).token == lease.token
+        write.may_end.set()
 
     asyncio.run(main())
+    wait_until_free(other, name)
 
 
 def test_context_forgets_the_blocks_that_have_ended(client, name):

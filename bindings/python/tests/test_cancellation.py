@@ -147,16 +147,17 @@ def test_release_is_a_coroutine_that_does_nothing_before_it_runs(client: Client,
     assert client.holder(name) is None
 
 
-def test_close_that_never_starts_finishes(agents: Agents, other: Client, name: str) -> None:
+def test_close_that_never_starts_finishes(agents: Agents, name: str) -> None:
     client = connect(agents.addresses)
-    assert client.lock(name, ttl=LONG).acquire()
+    lease = client.lock(name, ttl=LONG).acquire()
 
     async def close() -> None:
         with pytest.raises(asyncio.TimeoutError):
             await asyncio.wait_for(client.aclose(), 0)
 
     asyncio.run(close())
-    wait_until_free(other, name)
+    with pytest.raises(leasehold.LeaseLost, match="closed"):
+        lease.release()
 
 
 def test_refused_transfer_leaves_the_block_guarded(client: Client, name: str) -> None:

@@ -11,6 +11,7 @@ import time
 import weakref
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 
 import leasehold
@@ -22,41 +23,15 @@ from leasehold.testing import TestCluster
 Run = Callable[..., Program]
 GEVENT = "from gevent import monkey; monkey.patch_all()\n"
 
-DAEMON_THREADS = f"""
-client, working = leasehold.connect(addresses), threading.Semaphore(0)
-lock = lambda suffix: client.lock(f"{{name}}/{{suffix}}", ttl={LONG})
-
-def work(*_):
-    working.release()
-    time.sleep({LONG})
-def in_block(manager):
-    with manager:
-        work()
-async def in_task():
-    async with lock("task"):
-        work()
-
-worker = client.shards(name + "/group", 1, ttl={LONG})
-checked, read, polled, given = (lock(suffix).acquire() for suffix in ("checked", "read", "polled", "given"))
-jobs = [
-    lambda: in_block(lock("block")),
-    lambda: in_block(given),
-    lambda: in_block(next(worker)),
-    lambda: work(lock("acquired").acquire()),
-    lambda: work(checked.check()),
-    lambda: work(read.token),
-    lambda: work(polled.lost.wait(0)),
-    lambda: asyncio.run(in_task()),
-]
-for job in jobs:
-    threading.Thread(target=job, daemon=True).start()
-    working.acquire()
-
-# No work runs under these.
-own = lock("own").acquire()
-ended = threading.Thread(target=lock("ended").acquire, daemon=True)
-ended.start()
-ended.join()
+DAEMON_THREAD = f"""
+client, works = leasehold.connect(addresses), threading.Event()
+def work():
+    with client.lock(name + "/block", ttl={LONG}):
+        works.set()
+        time.sleep({LONG})
+threading.Thread(target=work, daemon=True).start()
+works.wait()
+acquired = client.lock(name + "/acquired", ttl={LONG}).acquire()
 """
 
 
@@ -65,12 +40,29 @@ def held(client: Client, name: str) -> set[str]:
 
 
 @pytest.mark.parametrize("end", ["pass", "with client: sys.exit()"])
-def test_lease_of_a_daemon_thread_is_lost_and_left_to_expire(client: Client, name: str, run: Run, end: str) -> None:
-    report = "import atexit; atexit.register(lambda: print(checked.lost.reason.reason, checked.remaining))\n"
-    program = run(DAEMON_THREADS + end, QUIET + report)
+def test_exit_beside_a_daemon_thread_releases_nothing(client: Client, name: str, run: Run, end: str) -> None:
+    report = "import atexit; atexit.register(lambda: print(acquired.lost.reason.reason, acquired.remaining))\n"
+    program = run(DAEMON_THREAD + end, QUIET + report)
     assert program.line() == "stopped 0.0"
     assert program.end() == (0, "")
-    assert held(client, name) == {"block", "given", "group/shards/0", "acquired", "checked", "read", "polled", "task"}
+    assert held(client, name) == {"block", "acquired"}
+
+
+@pytest.mark.parametrize("first", ["", GEVENT], ids=["threads", "gevent"])
+@pytest.mark.parametrize("end", ["pass", "client.close()"])
+def test_script_without_threads_frees_its_names(client: Client, name: str, run: Run, first: str, end: str) -> None:
+    code = f"""
+        import gc
+        def main():
+            client = leasehold.connect(addresses)
+            client.lock(name + "/plain", ttl={LONG}).acquire()
+            client.lock(name + "/yielding", ttl={LONG}, yield_to=lambda waiter: False).acquire()
+            {end}
+        main()
+        gc.collect()
+    """
+    assert run(code, first).end() == (0, "")
+    assert held(client, name) == set()
 
 
 def test_lease_of_a_greenlet_is_left_to_expire(client: Client, name: str, run: Run) -> None:
@@ -83,7 +75,6 @@ def test_lease_of_a_greenlet_is_left_to_expire(client: Client, name: str, run: R
                 gevent.sleep({LONG})
         greenlet = gevent.spawn(work)
         works.wait()
-        client.lock(name + "/own", ttl={LONG}).acquire().check()
     """
     code, errors = run(code, GEVENT).end()
     assert code == 0 and len(errors.splitlines()) == 1
@@ -179,6 +170,7 @@ def test_close_spares_the_blocks_of_other_threads_and_tasks(client: Client, othe
             await asyncio.to_thread(wait_until, lambda: len(entered) == 2)
             assert len(held(other, name)) == 3
             await client.aclose()
+            assert len(held(other, name)) == 3
         finally:
             may_end.set()
         for error in await asyncio.gather(*blocks, return_exceptions=True):
@@ -186,34 +178,41 @@ def test_close_spares_the_blocks_of_other_threads_and_tasks(client: Client, othe
 
     with ThreadPoolExecutor() as pool:
         asyncio.run(main(pool))
-    assert held(other, name) == {"thread", "task", "idle thread"}
+    wait_until(lambda: held(other, name) == {"idle thread"})
 
 
-@pytest.mark.parametrize("use", [lambda lease: lease.check(), lambda lease: lease.token, lambda lease: not lease.lost])
-def test_close_releases_only_what_no_running_thread_or_task_has_used(
-    client: Client, other: Client, name: str, use: Callable[[leasehold.Lease], object]
-) -> None:
-    async def acquire(suffix: str) -> leasehold.Lease:
-        return await client.lock(f"{name}/{suffix}", ttl=LONG).aacquire()
+def test_block_is_renewed_after_its_own_close_until_it_ends(client: Client, other: Client, name: str) -> None:
+    changes, leaders = client.watch(f"{name}/none"), client.election(f"{name}/none").observe()
+    with pytest.raises(leasehold.LeaseLost, match="closed"), client.lock(f"{name}/block", ttl=3) as lease:
+        client.lock(f"{name}/acquired", ttl=6).acquire()
+        client.close()
+        assert not lease.owned()
+        assert list(changes) == [] and not any(leaders)
 
-    async def work(lease: leasehold.Lease, seconds: float) -> None:
-        use(lease)
-        await asyncio.sleep(seconds)
+        # The longer ttl has passed.
+        wait_until(lambda: other.holder(f"{name}/acquired") is None)
+        assert other.holder(lease.name).token == lease.token
+    assert held(other, name) == set()
 
-    async def main() -> None:
-        use(await acquire("own"))
-        await asyncio.create_task(work(await asyncio.create_task(acquire("ended task")), 0))
-        ended = threading.Thread(target=use, args=[await acquire("ended thread")])
-        ended.start()
-        ended.join()
 
-        task = asyncio.create_task(work(await acquire("task"), LONG))
-        await asyncio.to_thread(use, await acquire("thread"))
-        await client.aclose()
-        task.cancel()
+def test_release_in_finally_records_what_with_records(client: Client, name: str) -> None:
+    def run_job(suffix: str, job: Callable[[], object], *exit_code: int) -> bool:
+        """Returns whether the run counts as failed."""
+        lock = client.lock(f"{name}/{suffix}", once_per=LONG, retry_failed=True)
+        lease = lock.acquire()
+        with suppress(ZeroDivisionError):
+            try:
+                job()
+            finally:
+                lease.release(*exit_code)
+        return lock.acquire() is not None
 
-    asyncio.run(main())
-    assert held(other, name) == {"task", "thread"}
+    assert run_job("bad", lambda: 1 / 0)
+    assert not run_job("good", int) and not run_job("explicit", lambda: 1 / 0, 0)
+    try:
+        raise KeyError
+    except KeyError:
+        assert not run_job("good in a handler", int) and run_job("bad in a handler", lambda: 1 / 0)
 
 
 @pytest.mark.parametrize("end", ["revoke", "close"])
@@ -228,10 +227,9 @@ def test_lease_of_acquire_keeps_its_name_until_its_release(client: Client, other
             pool.submit(client.close).result()
     assert lease.lost and other.holder(name).token == lease.token
 
-    if end == "revoke":
-        with pytest.raises(leasehold.LeaseLost):
-            lease.release()
-        assert other.holder(name) is None
+    with pytest.raises(leasehold.LeaseLost):
+        lease.release()
+    assert other.holder(name) is None
 
 
 def test_revoked_lease_that_nothing_refers_to_keeps_its_name(client: Client, other: Client, name: str) -> None:
@@ -245,15 +243,17 @@ def test_revoked_lease_that_nothing_refers_to_keeps_its_name(client: Client, oth
     assert other.holder(name) is not None
 
 
-def test_close_releases_more_leases_than_can_be_under_way(client: Client, other: Client, name: str) -> None:
-    async def main() -> None:
-        for first in range(0, 5000, 500):
-            locks = (client.lock(f"{name}/{number}", ttl=LONG) for number in range(first, first + 500))
-            await asyncio.gather(*(lock.aacquire() for lock in locks))
-
-    asyncio.run(main())
-    client.close()
-    assert held(other, name) == set()
+def test_exit_releases_more_leases_than_can_be_under_way(client: Client, name: str, run: Run) -> None:
+    program = run(f"""
+        client = leasehold.connect(addresses)
+        async def main():
+            for first in range(0, 5000, 500):
+                locks = (client.lock(f"{{name}}/{{number}}", ttl={LONG}) for number in range(first, first + 500))
+                await asyncio.gather(*(lock.aacquire() for lock in locks))
+        asyncio.run(main())
+    """, QUIET)
+    assert program.end() == (0, "")
+    assert held(client, name) == set()
 
 
 def test_lease_is_released_if_its_work_ends_in_time(agents: Agents, other: Client, name: str) -> None:
@@ -277,27 +277,39 @@ def test_lease_is_released_if_its_work_ends_in_time(agents: Agents, other: Clien
     wait_until(is_released)
 
 
-def test_data_directory_stays_locked_while_a_thread_may_work(run: Run, tmp_path: Path) -> None:
-    """A successor with that directory would end the lease at once."""
+def test_closed_agent_keeps_its_directory_only_for_a_block(name: str, tmp_path: Path) -> None:
     (address,) = free_addresses(1)
     settings = {"listen": address, "founders": address, "data_dir": str(tmp_path), "danger_holders_gone": True}
-    code = f"""
-        works = threading.Event()
+    agent = leasehold.Agent("a", **settings)
+    acquired = agent.lock(f"{name}/acquired").acquire()
+    with pytest.raises(leasehold.LeaseLost), agent.lock(f"{name}/block"):
+        agent.close()
+        assert agent.stopped(0)
+        with pytest.raises(leasehold.NothingHappened):
+            leasehold.Agent("a", **settings)
+    agent.close()
+
+    with leasehold.Agent("a", **settings) as successor:
+        assert [holder.token for _, holder in successor.leases()] == [acquired.token]
+
+
+def test_block_is_renewed_while_a_later_exit_hook_waits_for_it(run: Run) -> None:
+    code = """
+        client, works = leasehold.connect(addresses), threading.Event()
         def work():
-            with agent.lock(name, ttl={LONG}):
+            with contextlib.suppress(leasehold.LeaseLost), client.lock(name, ttl=2) as lease:
                 works.set()
-                time.sleep({LONG})
-        agent = leasehold.Agent("a", **{settings!r})
-        threading.Thread(target=work, daemon=True).start()
+                lease.lost.wait()
+                time.sleep(4)
+                with leasehold.connect(addresses) as other:
+                    print(other.holder(name) is not None)
+        thread = threading.Thread(target=work, daemon=True)
+        thread.start()
         works.wait()
     """
-    program = run(code, "import atexit; atexit.register(lambda: print('closed', flush=True) or sys.stdin.read())\n")
-    assert program.line() == "closed"
-    with pytest.raises(leasehold.NothingHappened, match="another"):
-        leasehold.Agent("a", **settings)
-    assert program.end()[0] == 0
-    with leasehold.Agent("a", **settings) as successor:
-        wait_until(lambda: not successor.leases())
+    program = run(code, "import atexit, contextlib; atexit.register(lambda: thread.join())\n")
+    assert program.line() == "True"
+    assert program.end() == (0, "")
 
 
 def test_later_exit_hook_can_wait_for_a_daemon_thread(run: Run) -> None:

@@ -84,6 +84,7 @@ atexit.register(lambda: began.append(time.monotonic()))
     )
     messages = []
     while "shard" in (line := program.line()):
-        messages.append(line)
+        if "is lost" in line:
+            messages.append(line)
     # It waits for a second, which may be too little on a busy machine.
     assert float(line) >= 1 or (len(messages) == 2 and "/last" in messages[1])

@@ -114,6 +114,7 @@ def test_lease_survives_the_agent_and_the_last_worker_takes_the_vote_along(fleet
         assert other.holder("x").token == lease.token
 
         agents = fleet.agents()
+        lease.release()
         client.close()
         assert "host" not in voters(other) and fleet.agents() == agents
         assert "host" in {member.agent for member in other.members()}, "the next worker needs its replica"

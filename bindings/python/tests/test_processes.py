@@ -132,18 +132,27 @@ def test_ctrl_c_in_a_block_releases_the_lease(client: Client, name: str, run: Ru
     assert client.lock(name).acquire(blocking=False)
 
 
-@pytest.mark.parametrize(
-    "end", ["pass", "sys.exit(0)", "raise SystemExit(0)", "os.kill(os.getpid(), signal.SIGINT)"]
-)
-def test_process_that_ends_releases_its_leases(client: Client, name: str, run: Run, end: str) -> None:
-    """Also while other threads and tasks wait."""
-    program = run(f"""
-        signal.signal(signal.SIGINT, lambda *_: sys.exit(0))
+def test_daemon_threads_that_wait_end_quietly(run: Run) -> None:
+    code = """
         client = leasehold.connect(addresses)
         lease = client.lock(name).acquire()
         threading.Thread(target=client.lock(name).acquire, daemon=True).start()
         threading.Thread(target=lease.lost.wait, daemon=True).start()
         threading.Thread(target=lambda: list(client.watch(name)), daemon=True).start()
+    """
+    exit_code, errors = run(code).end()
+    assert exit_code == 0 and len(errors.splitlines()) == 1 and "is left to expire" in errors
+
+
+@pytest.mark.parametrize(
+    "end", ["pass", "sys.exit(0)", "raise SystemExit(0)", "os.kill(os.getpid(), signal.SIGINT)"]
+)
+def test_process_that_ends_releases_its_leases(client: Client, name: str, run: Run, end: str) -> None:
+    """Also after a task has waited."""
+    program = run(f"""
+        signal.signal(signal.SIGINT, lambda *_: sys.exit(0))
+        client = leasehold.connect(addresses)
+        lease = client.lock(name).acquire()
         async def wait():
             asyncio.create_task(client.lock(name).aacquire())
             await asyncio.sleep(0.05)

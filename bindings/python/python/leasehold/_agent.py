@@ -26,7 +26,7 @@ from ._events import result, wait
 from ._file_calls import in_thread
 from ._greenlets import refuse_eventlet
 from ._guesses import question, refuse_await, refuse_blocking_loop
-from ._lease_users import begin_close
+from ._owners import Owner
 from ._peers import Peers, native_lists
 from ._processes import close_after_fork, close_at_exit, close_listener_after_fork
 from ._secret import Secret, given_secret
@@ -69,6 +69,7 @@ def _start_agent(from_env: bool, given: dict[str, Any]) -> _native.Handle:
     settings["from_env"] = from_env
     # Before the start, because a signal can end the process during it.
     close_at_exit()
+    wait(_native.finish_stops(False))
     handle = wait(_native.start_agent(settings))
     if (port := handle.port()) is not None:
         close_listener_after_fork(port)
@@ -336,13 +337,16 @@ class Agent(Cluster):
         return self._handle.allows_rollout()
 
     def leave(self) -> None:
-        """Leaves the cluster for good, and stops. For a restart, only `close` the agent."""
-        wait(self._handle.leave(begin_close(self._handle)))
+        """Leaves the cluster for good, and stops. For a restart, only `close` the agent.
+
+        As a close, it releases no lease. After a block that is still open, the agent leaves in the background.
+        """
+        wait(self._handle.leave(Owner.current().ids(blocks_thread=True)))
 
     @begins_even_if_cancelled
     async def aleave(self) -> None:
         """`leave` for asyncio."""
-        await result(self._handle.leave(begin_close(self._handle)))
+        await result(self._handle.leave(Owner.current().ids()))
 
     def __enter__(self) -> Self:
         try:

@@ -24,9 +24,9 @@ from ._coroutines import begins_even_if_cancelled
 from ._events import result, wait
 from ._events import start as start_events
 from ._guesses import question
-from ._lease_users import begin_close
 from ._lock import Lock
 from ._names import Names, checked_name_type, examine_name
+from ._owners import Owner
 from ._pickling import explain_refusals
 from ._processes import close_at_exit
 from ._reports import Holder, Leader, Member, NameReport, Waiter
@@ -433,26 +433,29 @@ class Cluster:
         Ctrl-C. That takes at most 15 seconds. If a disk hangs, the log says so, and the data directory stays locked
         until the write or the process has ended.
 
-        It releases each lease that no other running thread, greenlet or task has used. To use a lease is to acquire it,
-        enter its block, check it or read its token.
+        A close releases nothing, because work may still run. `check` fails and `lost` is set, and then:
 
-        Any other lease is lost at once, so `check` fails and `lost` is set. It is released only if the program gives it
-        up within a second. Otherwise it is left to expire, with a warning in the log, and the data directory stays
-        locked until the lease expires or the process exits.
+        - An open block stays renewed until it ends. The call waits a second for it, but never for a block of its own.
+        - A lease of `acquire` expires, unless the program releases it. A watchdog then kills this process.
+        - A shard is only recalled, and has its grace period.
 
-        A lease with a watchdog is lost, but never released: give it up, or this process is killed.
+        The agent or client finishes its stop after that, in the background. Meanwhile its port and its data directory
+        stay in use. A new agent in this process ends that wait, unless a block is open.
+
+        The exit releases the leases that are left, except those with a watchdog, if no other thread or greenlet of the
+        program lives.
 
         After the exit hooks, Python closes unfinished generators and calls `__del__`. The agents and clients are closed
         by then, so a lease raises `LeaseLost`, and an acquire raises `Rejected`. A new client works, but a call that
         waits for 15 seconds raises `Unavailable`.
         """
-        wait(self._handle.close(begin_close(self._handle)))
+        wait(self._handle.close(Owner.current().ids(blocks_thread=True)))
         _held_leases.forget_ended()
 
     @begins_even_if_cancelled
     async def aclose(self) -> None:
         """`close` for asyncio."""
-        await result(self._handle.close(begin_close(self._handle)))
+        await result(self._handle.close(Owner.current().ids()))
         _held_leases.forget_ended()
 
     def __enter__(self) -> Self:

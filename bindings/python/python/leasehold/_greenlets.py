@@ -5,6 +5,7 @@ This package never imports gevent first: it only looks whether the program uses 
 
 from __future__ import annotations
 
+import gc
 import sys
 import threading
 from collections.abc import Callable
@@ -15,11 +16,14 @@ from ._errors import Rejected
 
 _main_hub: Any = None
 """The hub of the main thread, if gevent has patched `threading`."""
+_own_threads: set[int] = set()
+"""The real threads of this package that `threading` doesn't know."""
 
 
 def _reset_after_fork() -> None:
     global _main_hub
     _main_hub = None
+    _own_threads.clear()
 
 
 _forks.reset_in_child(_reset_after_fork)
@@ -40,10 +44,37 @@ def _has_patched_threads() -> bool:
 
 def start_real_thread(function: Callable[[], None], name: str) -> None:
     """Starts a daemon thread of the operating system, even if gevent has replaced threads with greenlets."""
-    if _has_patched_threads():
-        sys.modules["gevent.monkey"].get_original("_thread", "start_new_thread")(function, ())
-    else:
+    if not _has_patched_threads():
         threading.Thread(target=function, name=name, daemon=True).start()
+        return
+
+    start, get_ident = sys.modules["gevent.monkey"].get_original("_thread", ["start_new_thread", "get_ident"])
+
+    def run() -> None:
+        _own_threads.add(get_ident())
+        try:
+            function()
+        finally:
+            _own_threads.discard(get_ident())
+
+    start(run, ())
+
+
+def is_alone() -> bool:
+    """Whether no other thread or greenlet of the program lives. Those of this package don't count."""
+    own = _own_threads | {thread.ident for thread in threading.enumerate() if thread.name.startswith("leasehold-")}
+
+    # `threading` doesn't know the threads of `_thread`, of gevent's pool, or of a server that embeds Python.
+    if len(sys._current_frames().keys() - own) > 1:
+        return False
+    if (hub := waiting_hub()) is None:
+        return True
+
+    # Nothing else lists greenlets. The ident of a patched thread is the id of its greenlet.
+    own |= {id(hub), id(current_greenlet())}
+    kind = sys.modules["greenlet"].greenlet
+    greenlets = (each for each in gc.get_objects() if issubclass(type(each), kind))
+    return not any(each and each.parent is not None and id(each) not in own for each in greenlets)
 
 
 def current_greenlet() -> object | None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Generator
 from contextlib import AbstractContextManager, nullcontext, suppress
 from types import TracebackType
@@ -13,9 +14,9 @@ from ._arguments import Duration, timeout_seconds
 from ._coroutines import begins_even_if_cancelled
 from ._errors import Error, LeaseLost, Unavailable
 from ._guesses import question, refuse_blocking_loop
-from ._lease_users import LeaseUsers
 from ._log_limit import LogLimit
 from ._names import examine_name
+from ._owners import Owner
 from ._task_guard import TaskGuard
 
 if TYPE_CHECKING:
@@ -33,12 +34,15 @@ class Lease:
     `with lease:` and `async with lease:` release it at the end of the block, as those of a `Lock` do.
     """
 
+    _EXIT_CODE_IN_HANDLER = 1
+
     def __init__(self, handle: _native.Handle, native: _native.Lease) -> None:
         self._native = native  # First, so that the error of `pickle` speaks of a lease.
         self._handle = handle
         self._is_exclusive = True
         self._guards: list[TaskGuard] = []
-        self._users = LeaseUsers(handle, native)
+        self._earlier_error = sys.exc_info()[1]
+        """The exception that was being handled at the acquire. It is no failure of the work under the lease."""
         # By a call or by the end of a block. A failed transfer also gives the lease up, but is no release.
         self._was_released = False
 
@@ -60,7 +64,6 @@ class Lease:
     @property
     def token(self) -> int:
         """The fencing token: larger than those of all earlier leases on the name. Send it with each write."""
-        self._users.add_current_thread()
         return self._native.token
 
     @property
@@ -71,12 +74,10 @@ class Lease:
     @property
     def remaining(self) -> float:
         """How long the lease is still valid without another renewal, in seconds. Zero if it has ended."""
-        self._users.add_checking_thread()
         return self._native.remaining()
 
     def check(self) -> None:
         """Raises `LeaseLost` if the lease has ended. Takes about a microsecond, so call it before each write."""
-        self._users.add_checking_thread()
         self._native.check()
 
     @question
@@ -91,7 +92,7 @@ class Lease:
     @property
     def lost(self) -> Lost:
         """An event that is set when the lease has ended."""
-        return Lost(self._native, self._users)
+        return Lost(self._native)
 
     @property
     def recalled(self) -> Recalled:
@@ -99,23 +100,22 @@ class Lease:
 
         A waiter asks that of a lock with `yield_to`, and the group asks it of a shard. Then the lease is still valid.
         """
-        return Recalled(self._native, self._users)
+        return Recalled(self._native)
 
     def extend(self) -> None:
         """Renews the lease now, so that it is valid for another ttl. Only necessary with `renew=False`."""
-        self._users.add_checking_thread()
         _events.wait(self._native.renew())
 
     async def aextend(self) -> None:
         """`extend` for asyncio."""
-        self._users.add_checking_thread()
         await _events.result(self._native.renew())
 
-    def release(self, exit_code: int = 0) -> None:
+    def release(self, exit_code: int | None = None) -> None:
         """Releases the lease, and waits until the name is free or the next waiter has it.
 
         `exit_code` is the result of a job that runs once per period: 0 means success. A shard has failed with any
-        other code.
+        other code. By default, the job has failed if an exception is being handled, other than one that was at the
+        acquire. So a release in `finally` records what `with` would record.
 
         Raises `LeaseLost` if the lease was lost before, and `UnknownEffect` if the cluster did not answer. In both
         cases the release goes on in the background, so the name is free as soon as the cluster has a quorum. A lost
@@ -127,7 +127,7 @@ class Lease:
             _events.wait(self._begin_release(exit_code))
 
     @begins_even_if_cancelled
-    async def arelease(self, exit_code: int = 0) -> None:
+    async def arelease(self, exit_code: int | None = None) -> None:
         """`release` for asyncio."""
         with self._reporting_loss_once():
             await _events.result(self._begin_release(exit_code))
@@ -183,7 +183,10 @@ class Lease:
         waiter = "no process waits" if to is None else f"{to} doesn't wait"
         raise Unavailable(f"{waiter} for {self.name!r}, so this process keeps the lease")
 
-    def _begin_release(self, exit_code: int) -> _native.Call[None]:
+    def _begin_release(self, exit_code: int | None) -> _native.Call[None]:
+        if exit_code is None:
+            error = sys.exc_info()[1]
+            exit_code = 0 if error is None or error is self._earlier_error else self._EXIT_CODE_IN_HANDLER
         call = self._native.release(exit_code)
         _held_leases.forget(self)
         return call
@@ -230,12 +233,15 @@ class Lease:
         await self._aend_block(self._guards.pop() if self._guards else None, kind, release)
 
     def _check_at_entry(self) -> None:
-        self._users.add_block()
         try:
             self._native.check()
         except LeaseLost:
             _held_leases.forget(self)
             raise
+        self._begin_block(Owner.current())
+
+    def _begin_block(self, owner: Owner) -> None:
+        self._native.begin_block(owner.ids())
         _block_threads.follow(self)
 
     def _release_block(self, *, has_failed: bool) -> _native.Call[None]:
@@ -294,9 +300,8 @@ class Lost:
     It is true when it is set, so `while not lease.lost:` works.
     """
 
-    def __init__(self, native: _native.Lease, users: LeaseUsers) -> None:
+    def __init__(self, native: _native.Lease) -> None:
         self._native = native
-        self._users = users
 
     def __bool__(self) -> bool:
         return self.is_set()
@@ -309,7 +314,6 @@ class Lost:
     @property
     def reason(self) -> LeaseLost | None:
         """Why the lease has ended, or `None`."""
-        self._users.add_checking_thread()
         try:
             self._native.check()
         except LeaseLost as lost:
@@ -323,9 +327,6 @@ class Lost:
         """
         _refuse_waiting_in_loop("lost", timeout, self._native.has_ended())
 
-        # Without a timeout, the thread does nothing more under the lease.
-        if timeout is not None:
-            self._users.add_checking_thread()
         try:
             _events.wait(self._native.lost(), timeout_seconds(timeout))
         except (LeaseLost, TimeoutError):
@@ -346,9 +347,8 @@ class Recalled:
     It is true when it is set, so `while not lease.recalled:` works.
     """
 
-    def __init__(self, native: _native.Lease, users: LeaseUsers) -> None:
+    def __init__(self, native: _native.Lease) -> None:
         self._native = native
-        self._users = users
 
     def __bool__(self) -> bool:
         return self.is_set()
@@ -356,7 +356,6 @@ class Recalled:
     @question
     def is_set(self) -> bool:
         """Whether the lease is recalled, or has ended."""
-        self._users.add_checking_thread()
         return self._native.is_recalled()
 
     def wait(self, timeout: Duration | None = None) -> bool:
@@ -365,7 +364,6 @@ class Recalled:
         Raises `RuntimeError` if it would block a running event loop.
         """
         _refuse_waiting_in_loop("recalled", timeout, self._native.is_recalled())
-        self._users.add_checking_thread()
         with suppress(LeaseLost, TimeoutError):
             _events.wait(self._native.recalled(), timeout_seconds(timeout))
         return self.is_set()

@@ -12,7 +12,7 @@ from contextlib import suppress
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, NoReturn, TypeVar, cast, overload
 
-from . import _block_threads, _events, _held_leases, _native, _orphaned_leases, _unused_locks
+from . import _events, _held_leases, _native, _orphaned_leases, _unused_locks
 from ._arguments import Duration, refuse_keywords, timeout_seconds
 from ._blocks import Block, Blocks, Exit, ExitMethod, find_entry
 from ._callers import Caller
@@ -130,8 +130,8 @@ class Lock:
         doesn't answer. A free name is granted with any timeout, if the cluster answers in that time. Zero is the same
         as `blocking=False` without a timeout: the cluster has 10 seconds to answer.
 
-        The lease is held until you call its `release`, leave `with lease:`, or close the agent or client. If nothing
-        refers to the lease after its thread or task has ended, it stays held, with a warning in the log.
+        The lease is held until you call its `release` or leave `with lease:`. After a close of the agent or client, it
+        expires. If nothing refers to the lease after its thread or task has ended, it stays held, with a warning.
 
         For a type checker, the result is a `Lease`. With `blocking=False`, `blocking_timeout` or `once_per`, and for a
         variable that is annotated as `Lock`, it is `Lease | None`.
@@ -315,7 +315,7 @@ class _Attempt:
         self._lock._waiting.discard(self._call)
         self._lease = Lease(self._lock._handle, self.granted)
         self._lease._is_exclusive = not self._lock._mode.shared and self._lock._mode.permits is None
-        self._lease._users.add_acquirer(self._owner)
+        self.granted.accept()
         self._owner.record(self._lease, self._lock._mode, has_block=has_block)
         if callable(test := self._lock._options["yield_to"]):
             start_testing_waiters(self.granted, test)
@@ -332,7 +332,7 @@ class _Attempt:
     def enter(self, entry: Exit | Caller, is_guarded: bool) -> Lease:
         """Keeps the lease until its block ends."""
         lease = self._accept(has_block=True)
-        _block_threads.follow(lease)
+        lease._begin_block(self._owner)
         guard = TaskGuard(lease._native) if is_guarded else None
         self._block = Block(lease, guard, self._owner, entry if isinstance(entry, Caller) else None)
         self._lock._blocks.add(self._block, entry)

@@ -21,8 +21,8 @@ if TYPE_CHECKING:
 
 _NAMES_SHOWN_MAX = 10
 
-_watched: dict[weakref.ref[Lease], tuple[Owner, bool]] = {}
-"""The owner of each lease, and whether that only passes the lease on to other threads."""
+_watched: dict[weakref.ref[Lease], Owner | None] = {}
+"""The owner of each lease. A shard has none, because it is passed on to another thread or task."""
 
 
 class _Sample:
@@ -32,9 +32,9 @@ class _Sample:
 _sample = _Sample()
 
 
-def watch(lease: Lease, owner: Owner, *, is_passed_on: bool = False) -> None:
+def watch(lease: Lease, owner: Owner | None) -> None:
     """This package must keep exactly one reference to the lease."""
-    _watched[weakref.ref(lease)] = owner, is_passed_on
+    _watched[weakref.ref(lease)] = owner
 
 
 def sweep() -> None:
@@ -43,13 +43,13 @@ def sweep() -> None:
     unreferenced = _count_references(weakref.ref(_sample))
     running = functools.cache(lambda: set(threading.enumerate()))
     names = []
-    for reference, (owner, is_passed_on) in _watched.copy().items():
+    for reference, owner in _watched.copy().items():
         if _count_references(reference) > unreferenced and reference() is not None:
             continue
         lease = reference()
         if lease is None or lease._native.has_ended():
             del _watched[reference]
-        elif _have_users_ended(lease, owner, is_passed_on, running):
+        elif owner is None or _has_ended(owner, running):
             del _watched[reference]
             names.append(lease.name)
     if names:
@@ -62,21 +62,11 @@ def _count_references(reference: weakref.ref[Any]) -> int:
     return sys.getrefcount(reference())
 
 
-def _have_users_ended(
-    lease: Lease, owner: Owner, is_passed_on: bool, running: Callable[[], set[threading.Thread]]
-) -> bool:
-    def has_ended(reference: weakref.ref[Any]) -> bool:
-        thread = reference()
-        return thread is None or (thread is not threading.main_thread() and not is_running(thread, running()))
-
-    others = lease._users.threads() - {owner.thread}
-    if not all(map(has_ended, others)):
-        return False
-    if is_passed_on and others:
-        return True
+def _has_ended(owner: Owner, running: Callable[[], set[threading.Thread]]) -> bool:
     if owner.task is not None and ((task := owner.task()) is None or task.done()):
         return True
-    return has_ended(owner.thread)
+    thread = owner.thread()
+    return thread is None or (thread is not threading.main_thread() and not is_running(thread, running()))
 
 
 def _warn(names: list[str]) -> None:

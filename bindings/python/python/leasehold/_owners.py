@@ -53,10 +53,14 @@ class Owner(NamedTuple):
 
     @staticmethod
     def current() -> Owner:
-        # Each `check` comes here, and `current_task` would raise an error outside an event loop.
+        # `current_task` would raise an error outside an event loop.
         loop = asyncio._get_running_loop()
         task = None if loop is None else asyncio.current_task(loop)
         return Owner(weakref.ref(current_thread()), None if task is None else weakref.ref(task))
+
+    def ids(self, *, blocks_thread: bool = False) -> tuple[int, int | None]:
+        """For the native half. A call that blocks its thread stands for all tasks of that thread."""
+        return id(self.thread()), None if self.task is None or blocks_thread else id(self.task())
 
     def is_same(self, other: Owner) -> bool:
         # A task can run greenlets, as SQLAlchemy does.

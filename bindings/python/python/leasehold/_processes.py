@@ -7,12 +7,12 @@ import logging
 import os
 import socket
 import sys
+import threading
 from collections.abc import Callable
 from contextlib import suppress
 
-from . import _events, _forks, _log, _native
+from . import _events, _forks, _greenlets, _log, _native
 from ._file_calls import outside_loop
-from ._lease_users import begin_close, has_kept_lease
 
 _CLOSE_SECONDS = 15.0
 """How long a process that ends may take to release its leases and to hand its votes over. The library gives up
@@ -33,14 +33,21 @@ def close_at_exit() -> None:
     _forks.notice()
     if not _closes_at_exit:
         _closes_at_exit = True
-        atexit.register(_end)
+        atexit.register(_end, _AfterExitHooks())
         # A child of `multiprocessing` doesn't call the functions of `atexit`.
         util = sys.modules.get("multiprocessing.util")
         if util is not None:
-            util.Finalize(None, _close_all, exitpriority=0)
+            util.Finalize(None, _end_child, exitpriority=0)
 
 
-def _end() -> None:
+class _AfterExitHooks:
+    """Python drops the arguments of its exit hooks after the last hook, which may still have waited for a block."""
+
+    def __del__(self) -> None:
+        _finish_stops()
+
+
+def _end(_: _AfterExitHooks) -> None:
     _native.begin_exit()
     try:
         _close_all()
@@ -48,26 +55,43 @@ def _end() -> None:
         _native.end_exit()
 
 
+def _end_child() -> None:
+    _close_all()
+
+    # The child still waits for its threads, except for daemons.
+    if all(thread.daemon or thread is threading.current_thread() for thread in threading.enumerate()):
+        _finish_stops()
+
+
 def _close_all() -> None:
     # A forked child inherits the functions of `atexit`.
     _forks.notice()
     if _closes_at_exit:
-        to_release = begin_close(None)
-        in_use = has_kept_lease(to_release)
-        close = _native.close_all(to_release)
-        try:
-            # Greenlets stand still at the exit. But a greenlet with a lease must run, so that it can give the lease up.
-            if in_use:
-                _events.wait(close, _CLOSE_SECONDS)
-            else:
-                close.wait(_CLOSE_SECONDS)
-        except TimeoutError:
-            logging.getLogger("leasehold").warning(
-                "an agent or client has not stopped within %g seconds, so this process ends without it, and its "
-                "leases expire; check the disk and the network",
-                _CLOSE_SECONDS,
-            )
-        _log.flush(may_switch=in_use)
+        is_in_use = _native.has_leases() and not _greenlets.is_alone()
+        _wait_for_stops(_native.close_all(not is_in_use), may_switch=is_in_use)
+
+
+def _finish_stops() -> None:
+    """Leaves the remaining leases to expire, so that their agents can still hand their votes over."""
+    _forks.notice()
+    if _closes_at_exit and _native.has_leases():
+        _wait_for_stops(_native.finish_stops(True), may_switch=True)
+
+
+def _wait_for_stops(stops: _native.Call[None], *, may_switch: bool) -> None:
+    try:
+        # Greenlets stand still at the exit. But a greenlet with a lease must run, so that it can give the lease up.
+        if may_switch:
+            _events.wait(stops, _CLOSE_SECONDS)
+        else:
+            stops.wait(_CLOSE_SECONDS)
+    except TimeoutError:
+        logging.getLogger("leasehold").warning(
+            "an agent or client has not stopped within %g seconds, so this process ends without it, and its "
+            "leases expire; check the disk and the network",
+            _CLOSE_SECONDS,
+        )
+    _log.flush(may_switch=may_switch)
 
 
 @outside_loop

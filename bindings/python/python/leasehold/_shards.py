@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import operator
-import sys
 from types import TracebackType
 
 from . import _native, _orphaned_leases
@@ -12,13 +11,10 @@ from ._errors import Rejected
 from ._events import result, wait
 from ._guesses import refuse_await
 from ._lease import Lease
-from ._owners import Owner
 from ._reports import Worker
 from ._watch import _Stream
 
 _U32_MAX = 2**32 - 1
-_DROPPED = -(2**31)
-"""The exit code that counts as dropping a shard in Rust: it may mean an error."""
 
 
 def shard_of(key: str | bytes, count: int) -> int:
@@ -44,6 +40,9 @@ class Shard(Lease):
     exception.
     """
 
+    _EXIT_CODE_IN_HANDLER = -(2**31)
+    """Counts as dropping a shard in Rust. The exception may be an error, or the end of a batch, as `queue.Empty` is."""
+
     def __init__(self, worker: ShardWorker, native: _native.Lease) -> None:
         super().__init__(worker._handle, native)
         # Without a reference, the worker would leave the group.
@@ -54,11 +53,6 @@ class Shard(Lease):
         """The number of the shard, from 0 to `count - 1`."""
         assert self._native.shard_index is not None
         return self._native.shard_index
-
-    def _begin_release(self, exit_code: int) -> _native.Call[None]:
-        # The exception may be an error before a `finally`, or the end of a batch, as with `queue.Empty`.
-        is_handling = sys.exc_info()[1] is not None
-        return super()._begin_release(exit_code or (_DROPPED if is_handling else 0))
 
     def __repr__(self) -> str:
         return f"<leasehold.Shard {self.name!r} token={self._native.token} owned={self._native.remaining() > 0}>"
@@ -99,9 +93,9 @@ class ShardWorker(_Stream[Shard]):
 
     def _from_fields(self, native: _native.Lease) -> Shard:
         shard = Shard(self, native)
-        shard._users.add_current_thread()
+        native.accept()
         self._shards[shard.index] = shard
-        _orphaned_leases.watch(shard, Owner.current(), is_passed_on=True)
+        _orphaned_leases.watch(shard, None)
         return shard
 
     @property

@@ -138,6 +138,7 @@ class TestCluster:
 
         self.heal()  # A client that is cut off would try for a while to release its leases.
         for client in self._clients:
+            client._handle.give_up_leases()
             client.close()
         wait(self._native.close())
 

@@ -35,11 +35,22 @@ impl PendingRelease {
 impl LeaseContext {
     /// Sends the call until it is answered, the cluster is replaced, or the agent or client stops. Nothing waits for it.
     pub(super) fn repeat_in_background(&self, call: Call<Outcome>) {
+        self.repeat_after(Duration::ZERO, call);
+    }
+
+    /// The same, but not before this time has passed.
+    pub(super) fn repeat_after(&self, delay: Duration, call: Call<Outcome>) {
         let queue = self.queue.clone();
         let requester = self.requester.clone();
         let node = requester.node_id();
+        let due = requester.clock().now() + delay;
 
         self.requester.spawn_abortable(Box::pin(async move {
+            // Timers only say when to read the clock again.
+            while !delay.is_zero() && requester.clock().now() < due {
+                runtime::sleep(due.since(requester.clock().now())).await;
+            }
+
             while requester.node_id() == node {
                 let answer = queue.ask(call.request(), RELEASE_TIMEOUT).await;
                 match answer.result.and_then(|response| call.reply(response)) {

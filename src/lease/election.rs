@@ -130,7 +130,7 @@ impl Election {
     /// again. When `work` returns, it resigns and returns the result.
     ///
     /// Dropping `work` stops no thread. So after a revocation, a stop of the agent or client, or any other loss, the next leader waits
-    /// until the lease has expired. For a quick handover, drop this future before the stop. For work that blocks or spawns, use
+    /// for the lease's deadline. For a quick handover, drop this future before the stop. For work that blocks or spawns, use
     /// [`lead_gracefully`](Self::lead_gracefully), which hands over as soon as the work has ended.
     ///
     /// Cancel-safe: dropping the future withdraws the candidate, or resigns in the background.
@@ -159,26 +159,12 @@ impl Election {
         let proposal = proposal.into();
         loop {
             let leadership = self.campaign_patiently(|| self.candidacy().metadata(proposal.clone())).await?;
-            // The program may drop this future after a loss that it has not seen yet.
-            leadership.lease.expire_if_lost();
             match leadership.lease.guard(work(leadership.token())).await {
                 Ok(output) => {
                     self.resign(leadership).await;
                     return Ok(output);
                 }
-                Err(lost) => {
-                    // Dropping the work has stopped none of its threads.
-                    leadership.lease.leave_to_expire();
-                    if self.cluster.context.renewer.is_recalling() {
-                        tracing::warn!(
-                            "the lease on {:?} is left to expire, because lead_while can't know when the threads of its work have \
-                             ended; drop its future before you stop the agent or client, or use lead_gracefully",
-                            self.name
-                        );
-                    } else {
-                        tracing::info!(%lost, "leadership was lost; campaigning again");
-                    }
-                }
+                Err(lost) => tracing::info!(%lost, "leadership was lost; campaigning again"),
             }
         }
     }

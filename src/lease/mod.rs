@@ -59,6 +59,7 @@ pub(crate) mod fuzz {
 use std::{
     fmt,
     future::Future,
+    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicI32, Ordering},
@@ -110,6 +111,9 @@ use crate::{
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a stop, or the close of an `Access`, waits for the program to give up the leases that it has ended.
 pub(crate) const RELEASE_WAIT: Duration = Duration::from_secs(1);
+/// The warning of a stop or a close that can't wait for the deadline of a lease.
+pub(crate) const DROPPED_WORK: &str = "a lease is left to expire, because `guard` or `lead_while` has dropped work whose threads \
+    may still run; end that work before the stop, or give it a grace period";
 
 /// The right to a name, until its deadline. Returned by [`ClusterHandle::acquire`].
 ///
@@ -304,13 +308,23 @@ impl Lease {
 
     /// Runs the future while the lease is valid, and drops it when the lease is lost.
     ///
-    /// Cancel-safe if the future is. A request that the future has already sent may still arrive. Only a [`Fence`]
-    /// protects against that.
+    /// Dropping a future stops no thread, such as that of `spawn_blocking` or `tokio::fs`. So after this call has dropped work that
+    /// had begun, no release or drop frees the name before the lease's deadline; only [`release_lost`](Self::release_lost) does. For
+    /// a quicker handover, move an `Arc<Lease>` into the blocking work, and let that [`check`](Self::check) it.
+    ///
+    /// Cancel-safe if the future is. A thread that outlasts the deadline, or a request that the future has already sent, may still
+    /// write. Only a [`Fence`] protects against that.
     ///
     /// # Errors
     /// [`LeaseLost`] if the lease was lost before the future completed.
     pub async fn guard<F: Future>(&self, future: F) -> Result<F::Output, LeaseLost> {
-        match runtime::guarded(&self.state, self.lost(), future).await {
+        let output = self.state.guard(pin!(future)).await.map_err(|reason| self.loss(reason))?;
+        self.check().map(|()| output)
+    }
+
+    /// As [`guard`](Self::guard), for futures of this library that leave no work behind.
+    async fn until_lost<F: Future>(&self, future: F) -> Result<F::Output, LeaseLost> {
+        match runtime::select2(self.lost(), future).await {
             Either::First(lost) => Err(lost),
             Either::Second(output) => self.check().map(|()| output),
         }
@@ -356,7 +370,8 @@ impl Lease {
     /// For a lost lease, it returns [`Released::WasLost`], and waits for the cluster only after a revocation or during a stop. Any other
     /// loss may be due to an outage, so that release is repeated in the background while the agent or client runs. It counts as
     /// a failed run of a job. Nothing is sent for a lost lease with a [lock delay](LeaseRequest::lock_delay), after
-    /// [`leave_to_expire`](Self::leave_to_expire), or after [`LossReason::ClusterLost`].
+    /// [`leave_to_expire`](Self::leave_to_expire), or after [`LossReason::ClusterLost`]. After [`guard`](Self::guard) has dropped work,
+    /// the release waits in the background for the lease's deadline.
     ///
     /// # Errors
     /// [`ReleaseError`] if no leader answered within 10 s. Then the release goes on in the background, and the lease expires
@@ -474,23 +489,36 @@ impl Lease {
         };
 
         // After the request, so that a stop which waits for the removal finds the release.
-        self.context.renewer.remove(&self.grant.id);
+        if was_valid || self.state.time_until_release().is_zero() {
+            self.context.renewer.remove(&self.grant.id);
+        } else {
+            self.context.renewer.forget_unreleased(&self.grant.id);
+        }
         reply
     }
 
     /// Sends the release of a lease that has ended in this process, if the rule allows that. Returns the reply to wait for.
     fn release_after_end(&self, policy: ReleasePolicy, trigger: Trigger) -> Option<Reply> {
-        let standing = Standing::of(self.state.peek_end().as_ref());
+        let wait = self.state.time_until_release();
+        let standing = match Standing::of(self.state.peek_end().as_ref()) {
+            Standing::Valid | Standing::Withdrawn if !wait.is_zero() => Standing::Lost,
+            standing => standing,
+        };
+
         match release_rule::decide(policy, trigger, standing, self.state.is_armed()) {
             Release::No => None,
             Release::Awaited => Some(self.request_release(None)),
             // A stop ends the tasks in the background, and waits only for ordinary releases.
             Release::InBackground if self.context.renewer.is_recalling() => {
-                drop(self.request_release(None));
+                if wait.is_zero() {
+                    drop(self.request_release(None));
+                } else {
+                    tracing::warn!(name = %self.name(), "{DROPPED_WORK}");
+                }
                 None
             }
             Release::InBackground => {
-                self.context.repeat_in_background(Call::release(self.grant.id, None));
+                self.context.repeat_after(wait, Call::release(self.grant.id, None));
                 None
             }
         }

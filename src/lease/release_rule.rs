@@ -11,10 +11,13 @@
 //!
 //! | holder | releases when | after a revocation, a stop or another loss |
 //! | --- | --- | --- |
-//! | `lead_while` | the work returns, or the call's future is dropped | it drops the work, which stops no thread, and the lease expires |
+//! | `lead_while` | the work returns, or the call's future is dropped | it runs the work under `guard` |
 //! | `lead_gracefully` | the work has returned, and all clones of the leadership are dropped | the same; after the grace period, the lease expires |
 //! | a shard worker | the `Shard` is released or dropped | the same, also after the grace period |
 //! | an `Access` | the `WriteGuard` is closed or dropped | the same, also after `Access::close`; after a grace period, the lease expires |
+//!
+//! Dropping a future stops no thread. So once `guard` has dropped running work, the program's next act proves nothing: the lease counts
+//! as [lost](Standing::Lost), and its release waits for its deadline. After an outage that has passed, so the takeover stays quick.
 //!
 //! No work runs under a worker's presence, under a shard that the program has not taken, or under a grant that no acquire has returned.
 //! So the library gives those up by itself.
@@ -51,7 +54,7 @@ pub(super) enum Standing {
     Valid,
     /// A revocation or a stop has ended it, while its renewals were answered.
     Withdrawn,
-    /// It has ended in this process for another reason, usually because no renewal was answered.
+    /// It has ended in this process for another reason, usually because no renewal was answered. Or `guard` has dropped its work.
     Lost,
     /// Its cluster is gone. Its lease id means nothing to the next cluster.
     ClusterLost,

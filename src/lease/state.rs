@@ -16,9 +16,12 @@
 //!   that overtake each other would look like a clock that went back.)
 
 use std::{
+    future::poll_fn,
+    mem::DropGuard,
+    pin::Pin,
     sync::{
         Arc, Mutex, MutexGuard, OnceLock, PoisonError,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -30,7 +33,7 @@ pub(crate) use self::watchdog::{Watchdogs, check_watchdog_ttl, watchdog_timer};
 use super::yielding::Yielding;
 use crate::{
     expiry::holder::{HolderExpiry, LossReason},
-    runtime::{self, BoxFuture, clock::Clock, injected_bug::injected},
+    runtime::{self, BoxFuture, Either, clock::Clock, injected_bug::injected},
     types::Moment,
 };
 
@@ -62,6 +65,8 @@ struct Observers {
     ended: Notify,
     watchdog: Option<Box<Mutex<Watchdog>>>,
     yielding: OnceLock<Arc<Yielding>>,
+    /// See [`LeaseState::guard`].
+    has_dropped_work: AtomicBool,
 }
 
 impl LeaseState {
@@ -232,6 +237,39 @@ impl LeaseState {
                 runtime::select2(ended, runtime::sleep(sleep)).await;
             }
         })
+    }
+
+    /// Runs the program's work until the lease has ended. If that cuts the work short, its threads may still run, so the name must
+    /// [stay held](Self::time_until_release).
+    pub(crate) async fn guard<F: Future>(
+        self: &Arc<Self>,
+        mut work: Pin<&mut F>,
+    ) -> Result<F::Output, LossReason> {
+        // Also if this future is dropped: the caller may have seen the loss first, or not yet.
+        let mut is_running = DropGuard::new(false, |is_running| {
+            if is_running && self.peek_end().is_some() {
+                self.lock().observers.get_or_insert_default().has_dropped_work.store(true, Ordering::Relaxed);
+            }
+        });
+        let work = poll_fn(|context| {
+            let poll = work.as_mut().poll(context);
+            *is_running = poll.is_pending();
+            poll
+        });
+
+        match runtime::guarded(self, self.lost(), work).await {
+            Either::First(reason) => Err(reason),
+            Either::Second(output) => Ok(output),
+        }
+    }
+
+    /// For how long no release may be sent: until the deadline, if [`guard`](Self::guard) has dropped work.
+    pub(crate) fn time_until_release(&self) -> Duration {
+        let inner = self.lock();
+        if inner.observers.as_ref().is_some_and(|observers| observers.has_dropped_work.load(Ordering::Relaxed)) {
+            return inner.expiry.held_until().since(self.clock.now());
+        }
+        Duration::ZERO
     }
 
     /// Reads the clock for `expiry`, whose lock is held. A reading that was made before the lock could be smaller

@@ -50,6 +50,8 @@ async fn give_up_in_every_way(sim: &Sim, cluster: &ClusterHandle, guarded: RaftL
     let manual = cluster.lease("manual").manual_release().acquire().await.unwrap();
     let watched = cluster.lease("watchdog").watchdog().acquire().await.unwrap();
     let guard = Access::read_write(WriteLease::Raft(guarded.clone())).write().await.unwrap();
+    let guarded_work = cluster.lease("guarded work").watchdog().acquire().await.unwrap();
+    drop(sim.spawn_on(0, async move { guarded_work.guard(pending::<()>()).await }));
     let waiter = sim.spawn_on(0, cluster.lease("queue").wait_at_most(5 * S).acquire());
     sim.sleep(100 * MS).await;
 
@@ -83,6 +85,7 @@ async fn give_up_in_every_way(sim: &Sim, cluster: &ClusterHandle, guarded: RaftL
         "manual",
         "watchdog",
         "guard",
+        "guarded work",
     ];
     let took = end_outage(sim, &names).await;
     assert!(took.values().all(|took| *took < SOON), "{took:?}");
@@ -117,8 +120,6 @@ fn lost_lease_keeps_its_name_while_its_work_may_run() {
         let worker = agent.shards("group", 1).join().await.unwrap();
         let _shard = worker.next().await.unwrap().unwrap();
 
-        let election = agent.election("election").unwrap();
-        drop(sim.spawn_on(0, async move { election.lead_while("", |_| pending::<()>()).await }));
         let election = agent.election("overdue").unwrap();
         drop(sim.spawn_on(0, async move { election.lead_gracefully("", S, |_| pending::<()>()).await }));
         sim.sleep(100 * MS).await;
@@ -135,7 +136,7 @@ fn lost_lease_keeps_its_name_while_its_work_may_run() {
         sim.nemesis(NemesisOp::Restart(1));
         let next = sim.ready(1).await;
         sim.sleep(LATE - SOON).await;
-        for name in ["lock delay", "manual", "left", "kept", "guard", "group/shards/0", "election", "overdue"]
+        for name in ["lock delay", "manual", "left", "kept", "guard", "group/shards/0", "overdue"]
         {
             let holder = next.holder(name).await.unwrap();
             assert!(holder.is_some_and(|holder| holder.token < last_token), "{name}");

@@ -221,6 +221,52 @@ fn close_repeats_a_release_whose_own_time_ends_meanwhile() {
 }
 
 #[test]
+fn name_stays_held_until_the_deadline_only_if_guard_has_dropped_running_work() {
+    for how in ["guard", "dropped guard", "write guard", "not begun"] {
+        for end in ["revocation", "shutdown"] {
+            with_machines(async |machines, _| {
+                let began = machines.sim.now();
+                let work = async {
+                    if how == "write guard" {
+                        let lease = WriteLease::Raft(RaftLease::new(&machines.agent, NAME).unwrap());
+                        let guard = Access::read_write(lease).write().await.unwrap();
+                        guard.guard(pending::<()>()).await.unwrap_err();
+                        return drop(guard.close().await);
+                    }
+
+                    let lease = machines.agent.acquire(NAME).await.unwrap();
+                    let guarded = lease.guard(pending::<()>()).boxed_local();
+                    match how {
+                        "guard" => drop(guarded.await),
+                        "dropped guard" => drop(select(lease.lost().boxed_local(), guarded).await),
+                        _ => drop(lease.lost().then(|_| guarded).await),
+                    }
+                    lease.release().await.unwrap();
+                };
+
+                let next = machines.sim.sleep(MOMENT).then(|()| machines.end(end));
+                let waited = join(work, next).await.1 - began;
+                assert_eq!(waited >= TTL / 100 * 99, how != "not begun", "{how}, {end}: {waited:?}");
+            });
+        }
+    }
+}
+
+#[test]
+fn closed_access_releases_no_lease_of_a_provider_under_dropped_work() {
+    with_machines(async |Machines { sim, .. }, _| {
+        let first = Access::read_write(WriteLease::Local);
+        let guard = first.write().await.unwrap();
+        let writer = async move { guard.guard(pending::<()>()).await.unwrap_err() };
+        let began = sim.now();
+        join(writer, first.close()).await.1.unwrap();
+
+        let _next = Access::read_write(WriteLease::Local).write_within(2 * TTL).await.unwrap();
+        assert!(sim.now() - began >= TTL);
+    });
+}
+
+#[test]
 fn lead_while_lets_its_lease_expire_when_it_drops_the_work() {
     for (end, warnings) in [("revocation", 0), ("shutdown", 1), ("close", 1)] {
         with_machines(async |machines, log| {
@@ -230,8 +276,8 @@ fn lead_while_lets_its_lease_expire_when_it_drops_the_work() {
                 machines.sim.spawn_on(0, async move { election.lead_while("", |_| pending::<()>()).await });
             machines.sim.sleep(MOMENT).await;
 
-            assert!(machines.end(end).await - began >= TTL, "{end}");
-            assert_eq!(log.take("is left to expire, because lead_while").len(), warnings, "{end}");
+            assert!(machines.end(end).await - began >= TTL / 100 * 99, "{end}");
+            assert_eq!(log.take("is left to expire, because `guard` or `lead_while`").len(), warnings, "{end}");
         });
     }
 }

@@ -68,12 +68,12 @@ async fn keep(
     mut presence: Arc<Lease>,
     mut status: Status,
 ) -> Result<Arc<Lease>, ShardError> {
-    if let Ok(admission) = presence.guard(admission(context, presence.token())).await {
+    if let Ok(admission) = presence.until_lost(admission(context, presence.token())).await {
         admission?;
         context.state.send_modify(|state| state.is_admitted = true);
     }
     loop {
-        match presence.guard(next_presence(context, presence.token(), &mut status)).await {
+        match presence.until_lost(next_presence(context, presence.token(), &mut status)).await {
             Ok(Ok(Err(lost))) | Err(lost) => {
                 tracing::info!(%lost, "a worker has lost its presence; joining again");
                 return Ok(presence);
@@ -107,7 +107,7 @@ async fn next_presence(
     runtime::select2(is_called, has_news).await;
     status.failures = context.report.borrow().clone();
     let next = context.acquire(GroupName::Presence, &context.metadata_with(status)).await?;
-    match next.guard(admission(context, next.token())).await {
+    match next.until_lost(admission(context, next.token())).await {
         Ok(admission) => admission.map(|()| Ok(next)),
         Err(lost) => Ok(Err(lost)),
     }

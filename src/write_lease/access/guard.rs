@@ -3,6 +3,7 @@
 use std::{
     fmt,
     future::Future,
+    pin::pin,
     sync::{
         Arc, Mutex, OnceLock,
         atomic::{AtomicBool, Ordering},
@@ -16,7 +17,7 @@ use crate::{
     error::{AccessError, WriteLost},
     expiry::holder::LossReason,
     lease::{Error, Lease, LeaseState, RELEASE_WAIT, Result},
-    runtime::{self, BoxFuture, Either, lock, watch},
+    runtime::{self, BoxFuture, lock, watch},
     types::{Moment, Token},
     write_lease::WriteLease,
 };
@@ -93,16 +94,18 @@ impl WriteGuard {
 
     /// Runs the future while the guard is valid, and drops it when the guard is lost.
     ///
-    /// Cancel-safe if the future is. A request that the future has already sent may still arrive. Only a
-    /// [`Fence`](crate::Fence) protects against that.
+    /// Dropping a future stops no thread, such as that of `spawn_blocking` or `tokio::fs`. So after this call has dropped work that
+    /// had begun, the lease is not released before its deadline. For a quicker handover, move an `Arc<WriteGuard>` into the blocking
+    /// work, and let that [`check`](Self::check) it.
+    ///
+    /// Cancel-safe if the future is. A thread that outlasts the deadline, or a request that the future has already sent, may still
+    /// write. Only a [`Fence`](crate::Fence) protects against that.
     ///
     /// # Errors
     /// [`WriteLost`] if the guard was lost before the future completed.
     pub async fn guard<F: Future>(&self, future: F) -> Result<F::Output, WriteLost> {
-        match runtime::guarded(&self.state.lease_state, self.lost(), future).await {
-            Either::First(lost) => Err(lost),
-            Either::Second(output) => self.check().map(|()| output),
-        }
+        let output = self.state.lease_state.guard(pin!(future)).await.map_err(|reason| self.state.loss(reason))?;
+        self.check().map(|()| output)
     }
 
     /// The fencing token: larger than those of all earlier grants. Only a guard of a `Custom` provider may have

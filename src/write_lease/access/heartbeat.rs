@@ -29,7 +29,7 @@ use super::guard::GuardState;
 use crate::{
     error::{AccessError, RenewError, WriteLost},
     expiry::holder::LossReason,
-    lease::{Error, Lease, LeaseState, Result},
+    lease::{DROPPED_WORK, Error, Lease, LeaseState, Result},
     runtime::{self, Either, Host, HostSettings, Spawner, SummedLog, watch},
     types::Moment,
     write_lease::{BuiltIn, LeaseGuard, WriteLease, WriteLeaseProvider as _},
@@ -82,6 +82,10 @@ impl Backing {
 
     async fn release(self, lease: &WriteLease, guard: &GuardState) {
         let released = match self {
+            // A release after the deadline could hit the next holder.
+            Self::Provider(_) if !guard.lease_state().time_until_release().is_zero() => {
+                return runtime::log_limited!(warn, lease = guard.description(), "{DROPPED_WORK}");
+            }
             Self::Agent(lease) => lease.release_ended().await.map_err(Error::from),
             Self::Provider(granted) => release(lease, granted, guard.lease_state().ttl()).await,
         };

@@ -72,7 +72,7 @@ impl Ledger for Arc<Database> {
 
 /// One replica. Dropping the future ends its tasks.
 async fn serve(agent: Agent, ledger: impl Ledger) -> Result<()> {
-    let access = Access::read_write(WriteLease::Raft(RaftLease::new(&agent, "ledger")?.ttl(TTL)));
+    let access = Access::read_write(WriteLease::Raft(RaftLease::new(&agent, "ledger")?.ttl(TTL))).fenced();
     let (sender, mut orders) = mpsc::channel(1);
 
     let mut tasks = JoinSet::new();

@@ -149,7 +149,8 @@ async fn run() -> MainResult<()> {
     let agents = start_agents(&network).await?;
     let storage = Storage::new();
     let open = |agent| -> leasehold::Result<Database> {
-        Ok(Database::open(&storage, Access::read_write(WriteLease::Raft(RaftLease::new(agent, "graph.db")?))))
+        let lease = WriteLease::Raft(RaftLease::new(agent, "graph.db")?);
+        Ok(Database::open(&storage, Access::read_write(lease).fenced()))
     };
     let (anna, bert) = (open(&agents[0])?, open(&agents[1])?);
 

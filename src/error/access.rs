@@ -15,6 +15,12 @@ use crate::{
 pub enum AccessError {
     /// *No effect*: the access was opened for reading.
     ReadOnly,
+    /// *No effect*: the lease can expire under a paused writer, and the program has not chosen
+    /// [what stops that writer](crate::write_leases::Access#a-paused-writer).
+    Unprotected {
+        /// The write lease.
+        lease: String,
+    },
     /// *No effect*: the access already has a write guard, or another call is acquiring one.
     AlreadyWriting,
     /// The access was closed. *No effect*, or the lease that was granted in the meantime is being released.
@@ -73,6 +79,12 @@ impl Diagnose for AccessError {
             Self::ReadOnly => {
                 text!["this access is read-only"].help("open it with Access::read_write(…) to write")
             }
+            Self::Unprotected { lease } => text!["this access doesn't write with {lease} yet"]
+                .because("the lease can expire under a paused writer, which then overwrites the next writer's data")
+                .detail("Access::read_write(lease).watchdog() kills such a writer first, on Linux")
+                .detail("Access::read_write(lease).fenced() says that the storage checks each guard's token")
+                .detail("Access::read_write(lease).danger_unfenced() accepts that a pause can lose writes")
+                .help("choose one of these lines"),
             Self::AlreadyWriting => {
                 text!["this access already has a write guard, or another call is acquiring one"]
                     .help("drop or close that one first, or wait for it")

@@ -191,6 +191,8 @@ pub(crate) struct HolderExpiry {
     /// Whether no renewal is sent, because the program hangs. It changes only the reason of a loss.
     is_hung: bool,
     has_watchdog: bool,
+    /// Whether the provider keeps the lease for as long as the holder lives.
+    is_kept: bool,
     /// The latest reading of the clock so far.
     latest: Moment,
     /// Boxed because most leases have not ended.
@@ -209,6 +211,7 @@ impl HolderExpiry {
             failures: 0,
             is_hung: false,
             has_watchdog: false,
+            is_kept: false,
             latest: sent,
             end_reason: None,
         }
@@ -219,6 +222,11 @@ impl HolderExpiry {
         self.has_watchdog = true;
         self.next_renewal = self.sent + self.usable_ttl() / RENEWALS_PER_TTL;
         self
+    }
+
+    /// For a lock that no pause ends: a deadline that has passed begins again.
+    pub(crate) fn kept(self) -> Self {
+        Self { is_kept: true, ..self }
     }
 
     fn usable_ttl(&self) -> Duration {
@@ -237,6 +245,8 @@ impl HolderExpiry {
         if self.end_reason.is_none() {
             if now < self.latest {
                 self.end(LossReason::ClockWentBack { from: self.latest, to: now });
+            } else if now >= self.deadline() && self.is_kept {
+                self.sent = now;
             } else if now >= self.deadline() {
                 let timeout = LossReason::RenewalTimeout { ttl: self.ttl() };
                 self.end(if self.is_hung { LossReason::RuntimeHung } else { timeout });

@@ -265,11 +265,14 @@ impl LeaseState {
 
     /// For how long no release may be sent: until the deadline, if [`guard`](Self::guard) has dropped work.
     pub(crate) fn time_until_release(&self) -> Duration {
-        let inner = self.lock();
-        if inner.observers.as_ref().is_some_and(|observers| observers.has_dropped_work.load(Ordering::Relaxed)) {
-            return inner.expiry.held_until().since(self.clock.now());
-        }
-        Duration::ZERO
+        if self.has_dropped_work() { self.held_until().since(self.clock.now()) } else { Duration::ZERO }
+    }
+
+    pub(crate) fn has_dropped_work(&self) -> bool {
+        self.lock()
+            .observers
+            .as_ref()
+            .is_some_and(|observers| observers.has_dropped_work.load(Ordering::Relaxed))
     }
 
     /// Reads the clock for `expiry`, whose lock is held. A reading that was made before the lock could be smaller

@@ -4,7 +4,7 @@
 //! ends, however it ends, so the next writer doesn't wait for a ttl. The fencing token is in a second file, which is
 //! replaced and synced before a lease is granted.
 //!
-//! - A paused process keeps its lock. So its lease doesn't expire before the process goes on or ends.
+//! - A paused process keeps its lock. A bare `LeaseGuard` expires when the process goes on, and the guard of an `Access` not at all.
 //! - A lock belongs to a file, not to its name. If somebody deletes the lock file, another process can create and lock a
 //!   new one. So the provider checks that the locked file still has its name: when it acquires, and at each heartbeat.
 //! - A process that forks without `exec` shares the lock with its child. So the end of a lease unlocks the file, instead
@@ -48,8 +48,8 @@ impl StoreLease {
     /// it, whose name ends in `.token`, and which has at most 1 KiB. Don't delete either of them. The directory must be
     /// on a local disk: a network file system may grant a lock twice.
     ///
-    /// A process that is killed frees the lease at once. A paused process keeps it until it goes on, or until its
-    /// [watchdog](crate::write_leases::Access::watchdog) kills it.
+    /// A process that is killed frees the lease at once. The guard of an [`Access`](crate::write_leases::Access) keeps it for as long
+    /// as it lives, as with `flock`, unless it has a [watchdog](crate::write_leases::Access::watchdog).
     ///
     /// # Errors
     /// [`StoreError::Configuration`] if the path has no file name, or can't be used as a [name](Self::name).
@@ -152,6 +152,10 @@ pub(super) fn parse_token_file(bytes: &[u8]) -> Option<Token> {
 
 #[async_trait]
 impl Store for FileStore {
+    fn locked_files(&self) -> Option<&LocalExpiry<LockedFile>> {
+        Some(&self.held)
+    }
+
     async fn acquire(&self, request: &StoreRequest) -> Result<Option<Token>, BoxError> {
         self.held.remove_expired();
         let deadline = SystemClock.now() + request.ttl;

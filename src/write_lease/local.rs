@@ -6,9 +6,9 @@
 //! # Why a name has only one writer
 //!
 //! All leases of the process are in one registry with one lock. They expire by one clock, which is read under that
-//! lock. So a name is granted again only after its last lease was released or has expired. [`Access`](crate::write_leases::Access)
-//! uses the same clock, and counts its deadline from before the request. So a guard ends before its lease in the
-//! registry (rule L1).
+//! lock. So a name is granted again only after its last lease was released or has expired. The lease of an
+//! [`Access`](crate::write_leases::Access) doesn't expire while its guard lives. With a watchdog it does, but then the guard counts its
+//! deadline on the same clock, from before the request. So a guard ends before its lease in the registry (rule L1).
 //!
 //! Each grant has a larger token than all earlier ones, on any name (rule L2). The first token of a process is its
 //! start in milliseconds `<< 20`, like that of a cluster. So a resource that outlives the process accepts the tokens
@@ -23,7 +23,7 @@ use std::{
 
 use async_trait::async_trait;
 
-use super::{BuiltIn, LeaseGuard, WriteLeaseProvider, not_held};
+use super::{BuiltIn, LeaseGuard, ProcessLock, WriteLeaseProvider, not_held};
 use crate::{
     error::AcquireError,
     lease::Result,
@@ -65,6 +65,7 @@ static DEFAULT: LazyLock<LocalLease> =
 ///   holds the name; it doesn't wait. The error names `this process` as the holder.
 /// - [`heartbeat`](WriteLeaseProvider::heartbeat) renews the lease. After the expiry it fails.
 /// - A guard that is dropped without [`release`](WriteLeaseProvider::release) expires.
+/// - The guard of an [`Access`](crate::write_leases::Access) keeps its lease for as long as it lives, as that of a mutex does.
 ///
 /// All values for the same name compete for one lease. Dropping a value releases nothing.
 ///
@@ -185,6 +186,21 @@ impl WriteLeaseProvider for LocalLease {
     fn is_built_in(&self, _: BuiltIn) -> bool {
         true
     }
+
+    fn process_lock(&self, _: BuiltIn) -> Option<&dyn ProcessLock> {
+        Some(self)
+    }
+}
+
+impl ProcessLock for LocalLease {
+    fn set_kept(&self, guard: &LeaseGuard, is_kept: bool) -> bool {
+        let Ok(id) = guard.id() else { return false };
+        self.registry().move_deadline(
+            &self.name,
+            id,
+            |_, renewed| if is_kept { Moment::NEVER } else { renewed },
+        )
+    }
 }
 
 impl fmt::Debug for LocalLease {
@@ -248,11 +264,16 @@ impl Registry {
 
     /// Returns false if the id doesn't hold the name.
     fn renew(&self, name: &Name, id: LeaseId) -> bool {
+        self.move_deadline(name, id, Moment::max)
+    }
+
+    /// `choose` gets the present deadline, and that of a renewal. Returns false if the id doesn't hold the name.
+    fn move_deadline(&self, name: &Name, id: LeaseId, choose: impl FnOnce(Moment, Moment) -> Moment) -> bool {
         let mut state = self.lock();
         let now = self.clock.now();
         match state.leases.get_mut(name).filter(|lease| lease.id == id && now < lease.deadline) {
             Some(lease) => {
-                lease.deadline = lease.deadline.max(now + lease.ttl);
+                lease.deadline = choose(lease.deadline, now + lease.ttl);
                 true
             }
             None => false,

@@ -1,6 +1,6 @@
 //! [`LocalExpiry`]: ends leases of this process by its own clock, where the other system doesn't.
 //!
-//! An operating system keeps a file lock, and ZooKeeper a session, for as long as the process lives. A lease whose
+//! An operating system keeps a file lock, and ZooKeeper a session, for as long as the process lives. A `LeaseGuard` whose
 //! writer has stopped sending heartbeats must end all the same. So this process closes the file or the session then.
 //! DynamoDB has no clock, so the holder alone can tell that its lease has expired.
 //!
@@ -21,6 +21,9 @@ use crate::{
     },
     types::{LeaseId, Moment},
 };
+
+/// The shortest pause between two looks at a deadline that is far away.
+const SLEEP_MIN: Duration = Duration::from_millis(100);
 
 /// The leases of this process, each with the resource that keeps it. Dropping the resource must end the lease.
 #[derive(Debug)]
@@ -47,9 +50,12 @@ impl<R: Send + Sync + 'static> LocalExpiry<R> {
         let lease = HeldLease { deadline, resource: Arc::new(resource) };
         lock(&self.0).insert(id, lease);
         let leases = self.0.clone();
+
+        // A deadline can be set back, but not to less than a ttl.
+        let sleep_max = deadline.since(SystemClock.now()).max(SLEEP_MIN);
         Spawner::current().spawn(async move {
             while let Some(remaining) = remaining_or_remove(&leases, id) {
-                runtime::sleep(runtime::sleep_before_deadline(remaining)).await;
+                runtime::sleep(runtime::sleep_before_deadline(remaining.min(sleep_max))).await;
             }
         });
     }
@@ -60,13 +66,18 @@ impl<R: Send + Sync + 'static> LocalExpiry<R> {
         leases.get(&id).filter(|lease| SystemClock.now() < lease.deadline).map(|lease| lease.resource.clone())
     }
 
-    /// Moves the deadline of a lease. `false` if it has ended.
+    /// Postpones the deadline of a lease. `false` if it has ended.
     pub(super) fn renew(&self, id: LeaseId, deadline: Moment) -> bool {
+        self.move_deadline(id, |present| present.max(deadline))
+    }
+
+    /// `choose` gets the present deadline. `false` if the lease has ended.
+    pub(super) fn move_deadline(&self, id: LeaseId, choose: impl FnOnce(Moment) -> Moment) -> bool {
         let mut leases = lock(&self.0);
         let now = SystemClock.now();
         match leases.get_mut(&id).filter(|lease| now < lease.deadline) {
             Some(lease) => {
-                lease.deadline = lease.deadline.max(deadline);
+                lease.deadline = choose(lease.deadline);
                 true
             }
             None => false,

@@ -51,7 +51,7 @@ use std::fmt;
 
 use async_trait::async_trait;
 
-use self::sealed::BuiltIn;
+use self::sealed::{BuiltIn, ProcessLock};
 pub use self::{local::LocalLease, raft::RaftLease, store::StoreLease};
 use crate::{
     lease::{Error, Result},
@@ -101,6 +101,12 @@ fn not_held(id: LeaseId, name: &Name) -> Error {
 mod sealed {
     /// Other crates can't name this type, so they can't override a method that takes it.
     pub struct BuiltIn;
+
+    /// A provider whose leases end with their process, so that a living holder needs no deadline.
+    pub trait ProcessLock: Send + Sync {
+        /// A kept lease doesn't expire. When it is kept no longer, it expires a ttl later. Returns false if the lease has ended.
+        fn set_kept(&self, guard: &super::LeaseGuard, is_kept: bool) -> bool;
+    }
 }
 
 /// Grants a write lease to one writer at a time.
@@ -163,6 +169,12 @@ pub trait WriteLeaseProvider: Send + Sync {
     #[doc(hidden)]
     fn is_built_in(&self, _: BuiltIn) -> bool {
         false
+    }
+
+    /// Not part of the interface either: it recognizes a [`LocalLease`] and a file.
+    #[doc(hidden)]
+    fn process_lock(&self, _: BuiltIn) -> Option<&dyn ProcessLock> {
+        None
     }
 }
 
@@ -254,6 +266,10 @@ impl WriteLeaseProvider for WriteLease {
 
     fn is_built_in(&self, _: BuiltIn) -> bool {
         self.provider().is_ok_and(|provider| provider.is_built_in(BuiltIn))
+    }
+
+    fn process_lock(&self, _: BuiltIn) -> Option<&dyn ProcessLock> {
+        self.provider().ok()?.process_lock(BuiltIn)
     }
 }
 

@@ -196,7 +196,7 @@ impl RaftLease {
     /// # use leasehold::{Client, write_leases::{Access, RaftLease, WriteLease}};
     /// # async fn example(writer: &Client, reader: &Client) -> leasehold::Result<()> {
     /// let lease = RaftLease::new(writer, "orders")?.metadata("10.0.0.7:8080");
-    /// let guard = Access::read_write(WriteLease::Raft(lease)).write_when_free().await?;
+    /// let guard = Access::read_write(WriteLease::Raft(lease)).watchdog().write_when_free().await?;
     ///
     /// let address = reader.holder("orders").await?.map(|holder| holder.metadata);
     /// # Ok(()) }

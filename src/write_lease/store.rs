@@ -26,15 +26,16 @@ use std::{fmt, future::Future, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 
-use super::{BuiltIn, LeaseGuard, WriteLeaseProvider, not_held};
+use super::{BuiltIn, LeaseGuard, ProcessLock, WriteLeaseProvider, local_expiry::LocalExpiry, not_held};
 use crate::{
     error::{AcquireError, StoreError},
     lease::{Error, Result},
     runtime::{
         self, BoxFuture,
         clock::{self, Clock as _, SystemClock},
+        locked_file::LockedFile,
     },
-    types::{LeaseId, Name, Token, limits::TTL_MAX},
+    types::{LeaseId, Moment, Name, Token, limits::TTL_MAX},
 };
 
 /// The default ttl.
@@ -81,6 +82,11 @@ pub(super) trait Store: Send + Sync + 'static {
     async fn renew(&self, request: &StoreRequest, token: Token) -> Result<bool, BoxError>;
     /// Releases the lease, if this id and token hold it.
     async fn release(&self, request: &StoreRequest, token: Token) -> Result<(), BoxError>;
+
+    /// The leases of this process, if they are locked files.
+    fn locked_files(&self) -> Option<&LocalExpiry<LockedFile>> {
+        None
+    }
 }
 
 /// The write lease on one name, kept in another system. Each constructor is for one system:
@@ -251,6 +257,19 @@ impl WriteLeaseProvider for StoreLease {
 
     fn is_built_in(&self, _: BuiltIn) -> bool {
         true
+    }
+
+    fn process_lock(&self, _: BuiltIn) -> Option<&dyn ProcessLock> {
+        self.store.locked_files().and(Some(self))
+    }
+}
+
+impl ProcessLock for StoreLease {
+    fn set_kept(&self, guard: &LeaseGuard, is_kept: bool) -> bool {
+        let (Some(files), Some((id, _))) = (self.store.locked_files(), parse(&guard.lease_id)) else {
+            return false;
+        };
+        files.move_deadline(id, |_| if is_kept { Moment::NEVER } else { SystemClock.now() + self.ttl })
     }
 }
 

@@ -49,7 +49,8 @@ async fn give_up_in_every_way(sim: &Sim, cluster: &ClusterHandle, guarded: RaftL
     let set = cluster.lease_all(["set", "set-2"]).acquire().await.unwrap();
     let manual = cluster.lease("manual").manual_release().acquire().await.unwrap();
     let watched = cluster.lease("watchdog").watchdog().acquire().await.unwrap();
-    let guard = Access::read_write(WriteLease::Raft(guarded.clone())).write().await.unwrap();
+    let guard =
+        Access::read_write(WriteLease::Raft(guarded.clone())).danger_unfenced().write().await.unwrap();
     let guarded_work = cluster.lease("guarded work").watchdog().acquire().await.unwrap();
     drop(sim.spawn_on(0, async move { guarded_work.guard(pending::<()>()).await }));
     let waiter = sim.spawn_on(0, cluster.lease("queue").wait_at_most(5 * S).acquire());
@@ -115,7 +116,8 @@ fn lost_lease_keeps_its_name_while_its_work_may_run() {
         let manual = agent.lease("manual").manual_release().acquire().await.unwrap();
         let left = agent.acquire("left").await.unwrap();
         let _kept = agent.acquire("kept").await.unwrap();
-        let access = Access::read_write(WriteLease::Raft(RaftLease::new(&agent, "guard").unwrap()));
+        let access =
+            Access::read_write(WriteLease::Raft(RaftLease::new(&agent, "guard").unwrap())).danger_unfenced();
         let _guard = access.write().await.unwrap();
         let worker = agent.shards("group", 1).join().await.unwrap();
         let _shard = worker.next().await.unwrap().unwrap();
@@ -136,8 +138,7 @@ fn lost_lease_keeps_its_name_while_its_work_may_run() {
         sim.nemesis(NemesisOp::Restart(1));
         let next = sim.ready(1).await;
         sim.sleep(LATE - SOON).await;
-        for name in ["lock delay", "manual", "left", "kept", "guard", "group/shards/0", "overdue"]
-        {
+        for name in ["lock delay", "manual", "left", "kept", "guard", "group/shards/0", "overdue"] {
             let holder = next.holder(name).await.unwrap();
             assert!(holder.is_some_and(|holder| holder.token < last_token), "{name}");
         }

@@ -59,7 +59,8 @@ async fn work(agent: Agent, guard: Guard, wait: impl Future, steps: Arc<AtomicU3
         }
         Guard::Access => {
             let access =
-                Access::read_write(WriteLease::Raft(RaftLease::new(&agent, "job").unwrap().ttl(TTL)));
+                Access::read_write(WriteLease::Raft(RaftLease::new(&agent, "job").unwrap().ttl(TTL)))
+                    .danger_unfenced();
             drop(access.write().await.unwrap().guard(work).await);
         }
     }

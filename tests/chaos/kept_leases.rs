@@ -77,7 +77,11 @@ impl Machines {
                 } else {
                     RaftLease::new(&self.agent, NAME)
                 };
-                let guard = Access::read_write(WriteLease::Raft(lease.unwrap())).write().await.unwrap();
+                let guard = Access::read_write(WriteLease::Raft(lease.unwrap()))
+                    .danger_unfenced()
+                    .write()
+                    .await
+                    .unwrap();
                 Held::new(guard, async |it| drop(it.lost().await))
             }
         }
@@ -229,7 +233,7 @@ fn name_stays_held_until_the_deadline_only_if_guard_has_dropped_running_work() {
                 let work = async {
                     if how == "write guard" {
                         let lease = WriteLease::Raft(RaftLease::new(&machines.agent, NAME).unwrap());
-                        let guard = Access::read_write(lease).write().await.unwrap();
+                        let guard = Access::read_write(lease).danger_unfenced().write().await.unwrap();
                         guard.guard(pending::<()>()).await.unwrap_err();
                         return drop(guard.close().await);
                     }
@@ -277,7 +281,11 @@ fn lead_while_lets_its_lease_expire_when_it_drops_the_work() {
             machines.sim.sleep(MOMENT).await;
 
             assert!(machines.end(end).await - began >= TTL / 100 * 99, "{end}");
-            assert_eq!(log.take("is left to expire, because `guard` or `lead_while`").len(), warnings, "{end}");
+            assert_eq!(
+                log.take("is left to expire, because `guard` or `lead_while`").len(),
+                warnings,
+                "{end}"
+            );
         });
     }
 }
@@ -358,6 +366,7 @@ fn closed_access_of_any_provider_keeps_its_lease_until_the_guard_is_dropped() {
                     } else {
                         WriteLease::Custom(Box::new(LocalLease::new("closed access").unwrap()))
                     })
+                    .danger_unfenced()
                 };
                 let first = access();
                 let guard = first.write().await.unwrap();

@@ -121,7 +121,7 @@ impl Writer {
             }
             Shape::AccessInTask => drop(tasks.spawn(async move {
                 let lease = RaftLease::new(&agent, "table").unwrap().ttl(2 * S);
-                let access = Access::read_write(WriteLease::Raft(lease));
+                let access = Access::read_write(WriteLease::Raft(lease)).danger_unfenced();
                 let Ok(guard) = access.write_when_free().await else { return };
                 let _ = guard.guard(self.keep_appending(0, guard.token().unwrap())).await;
             })),

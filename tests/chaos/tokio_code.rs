@@ -257,7 +257,11 @@ impl WriteLeaseProvider for SlowProvider {
 fn a_provider_may_use_tokio() {
     let writer = || async {
         let provider = SlowProvider(LocalLease::new("slow").unwrap().ttl(2 * S));
-        let guard = Access::read_write(WriteLease::Custom(Box::new(provider))).write().await.unwrap();
+        let guard = Access::read_write(WriteLease::Custom(Box::new(provider)))
+            .danger_unfenced()
+            .write()
+            .await
+            .unwrap();
         guard.guard(sleep(5 * S)).await.unwrap();
     };
     everywhere(|| run_client(move || tokio::spawn(writer())).unwrap());

@@ -48,6 +48,7 @@ mod example {
 
 async fn access(sim: &Sim, peer: usize) -> Access {
     Access::read_write(WriteLease::Raft(RaftLease::new(&sim.ready(peer).await, "db").unwrap().ttl(3 * S)))
+        .danger_unfenced()
 }
 
 /// A program that leaves all checks to uni-db. Each commit records its peer.

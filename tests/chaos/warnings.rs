@@ -28,7 +28,7 @@ fn cut_off_client(sim: &Sim) {
 }
 
 fn access(client: &Client, name: &str) -> Access {
-    Access::read_write(WriteLease::Raft(RaftLease::new(client, name).unwrap()))
+    Access::read_write(WriteLease::Raft(RaftLease::new(client, name).unwrap())).danger_unfenced()
 }
 
 #[test]

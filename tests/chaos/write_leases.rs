@@ -6,7 +6,7 @@ use futures_util::future::join;
 use leasehold::{
     Error,
     chaos::{NemesisOp, Sim},
-    errors::AcquireError,
+    errors::{AccessError, AcquireError},
     write_leases::{
         Access, LeaseGuard, LocalLease, RaftLease, StoreLease, WriteLease, WriteLeaseProvider as _,
     },
@@ -15,10 +15,14 @@ use leasehold::{
 use crate::{MS, S};
 
 /// A guard stays valid through heartbeats. When its process is paused, it ends before the next writer gets one.
-fn pause_a_writer(provider: impl Fn(&leasehold::Agent) -> WriteLease) {
+#[test]
+fn paused_writer_loses_the_lease_of_a_cluster() {
     let script = |sim: Sim| async move {
-        let first = Access::read_write(provider(&sim.ready(0).await));
-        let second = Access::read_write(provider(&sim.ready(1).await));
+        let access = async |agent| {
+            let lease = RaftLease::new(&sim.ready(agent).await, "db").unwrap().ttl(3 * S);
+            Access::read_write(WriteLease::Raft(lease)).fenced()
+        };
+        let (first, second) = (access(0).await, access(1).await);
         let guard = sim.spawn_on(0, async move { first.write().await.unwrap() }).await.unwrap();
         let guard = Rc::new(guard);
         let earlier = guard.clone();
@@ -35,14 +39,56 @@ fn pause_a_writer(provider: impl Fn(&leasehold::Agent) -> WriteLease) {
 }
 
 #[test]
-fn a_paused_writer_loses_its_guard_with_every_provider_that_needs_no_socket() {
-    pause_a_writer(|_| WriteLease::Local);
+fn living_guard_keeps_a_local_lease_or_a_file_through_a_pause_and_a_close() {
     let made_before = LocalLease::new("made before the run").unwrap();
-    pause_a_writer(|_| WriteLease::Custom(Box::new(made_before.clone())));
     let dir = tempfile::tempdir().unwrap();
     let file = StoreLease::file(dir.path().join("lock")).unwrap();
-    pause_a_writer(|_| WriteLease::Store(file.clone()));
-    pause_a_writer(|agent| WriteLease::Raft(RaftLease::new(agent, "db").unwrap().ttl(3 * S)));
+    for kind in ["local", "named", "file"] {
+        let access = || {
+            Access::read_write(match kind {
+                "local" => WriteLease::Local,
+                "named" => WriteLease::Custom(Box::new(made_before.clone())),
+                _ => WriteLease::Store(file.clone()),
+            })
+        };
+        let script = async |sim: Sim| {
+            let first = access();
+            let writer = first.clone();
+            let guard = sim.spawn_on(0, async move { writer.write().await.unwrap() }).await.unwrap();
+
+            sim.nemesis(NemesisOp::Pause(0));
+            access().write_within(15 * S).await.unwrap_err();
+            sim.nemesis(NemesisOp::Resume(0));
+            access().write_within(15 * S).await.unwrap_err();
+            guard.check().unwrap();
+
+            first.close().await.unwrap();
+            access().write_within(15 * S).await.unwrap_err();
+            drop(guard);
+            access().write_within(S).await.unwrap().close().await.unwrap();
+        };
+        Sim::builder().agents(1).run(script).unwrap();
+    }
+}
+
+#[test]
+fn write_with_a_lease_that_can_expire_is_refused_until_the_program_has_chosen() {
+    let script = async |sim: Sim| {
+        let access = Access::read_write(WriteLease::Raft(orders(&sim, 10 * S).await));
+        for refused in [access.write().await, access.write_when_free().await, access.write_within(S).await] {
+            let error = refused.unwrap_err();
+            assert!(matches!(error, Error::Access(AccessError::Unprotected { .. })), "{error}");
+            assert!(!error.is_retryable() && !error.has_unknown_effect());
+            for line in [".watchdog()", ".fenced()", ".danger_unfenced()"] {
+                assert!(error.to_string().contains(line), "{error}");
+            }
+        }
+
+        for chosen in [access.clone().watchdog(), access.clone().fenced(), access.danger_unfenced()] {
+            sim.spawn_on(0, async move { chosen.write().await?.close().await }).await.unwrap().unwrap();
+        }
+    };
+    Sim::builder().agents(1).run(script).unwrap();
 }
 
 #[tokio::test]

@@ -119,7 +119,7 @@ async fn child() {
         }
         "access" => {
             let lease = RaftLease::new(&client, story).unwrap().ttl(LONG).ends_with_process();
-            let access = Access::read_write(WriteLease::Raft(lease));
+            let access = Access::read_write(WriteLease::Raft(lease)).danger_unfenced();
             hold(access.write_when_free().await.unwrap()).await;
         }
         "closed" => {

@@ -100,6 +100,7 @@ fn access(story: &str, client: &Client, folder: &Path) -> Access {
     } else {
         WriteLease::Raft(RaftLease::new(client, story).unwrap().ttl(TTL))
     })
+    .danger_unfenced()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

@@ -191,7 +191,11 @@ async fn reader_finds_the_metadata_of_a_writer_that_is_only_a_client() {
     let error = lease.clone().metadata(vec![0; 4097]).acquire().await.unwrap_err();
     assert!(matches!(error, Error::Acquire(leasehold::errors::AcquireError::Metadata { .. })), "{error}");
 
-    let guard = Access::read_write(WriteLease::Raft(lease.metadata("second:80"))).write().await.unwrap();
+    let guard = Access::read_write(WriteLease::Raft(lease.metadata("second:80")))
+        .danger_unfenced()
+        .write()
+        .await
+        .unwrap();
     guard.guard(tokio::time::sleep(TTL * 2)).await.unwrap();
     assert_eq!(writer().await, Some(("writer".to_owned(), "second:80".into())));
 }

@@ -39,10 +39,8 @@ async fn main() -> Result {
 async fn run_peer(path: &str, has_watchdog: bool) -> Result {
     let agent = AgentBuilder::from_env()?.start().await?;
     let lease = WriteLease::Raft(RaftLease::new(&agent, "entries.db")?);
-    let mut access = Access::read_write(lease).grace_period(Duration::from_secs(30));
-    if has_watchdog {
-        access = access.watchdog();
-    }
+    let access = Access::read_write(lease).grace_period(Duration::from_secs(30));
+    let access = if has_watchdog { access.watchdog() } else { access.danger_unfenced() };
 
     let mut terminate = signal(SignalKind::terminate())?;
     let closing = access.clone();

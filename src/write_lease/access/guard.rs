@@ -19,7 +19,7 @@ use crate::{
     lease::{Error, Lease, LeaseState, RELEASE_WAIT, Result},
     runtime::{self, BoxFuture, lock, watch},
     types::{Moment, Token},
-    write_lease::WriteLease,
+    write_lease::{BuiltIn, LeaseGuard, WriteLease, WriteLeaseProvider as _},
 };
 
 /// The right to write, until it is lost. Made by [`Access::write`](crate::write_leases::Access::write).
@@ -27,7 +27,7 @@ use crate::{
 /// A task in the background sends a heartbeat every ttl/3. If a heartbeat fails, or takes longer than ttl/4, the task
 /// sends another one, until the deadline. Then the guard is lost: [`check`](Self::check) fails and
 /// [`lost`](Self::lost) resolves. That needs no answer from the provider, and happens before the provider may grant
-/// the lease to another writer.
+/// the lease to another writer. The guard of a `Local` lease or a file has no deadline, unless it has a watchdog.
 ///
 /// For a provider of this library, the task runs on the library's thread, so the guard also stays valid in a synchronous program.
 /// Its heartbeats stop when the program's multi-thread runtime has run no task for 60 s.
@@ -49,12 +49,40 @@ pub struct WriteGuard {
     _lease: Option<Arc<Lease>>,
     /// Dropping the provider could free the name. So with a watchdog it lives as long as the guard, whatever becomes of the task.
     _provider: Option<Arc<WriteLease>>,
+    _kept: Option<KeptLease>,
+}
+
+/// Keeps a `Local` lease or a file from expiring. After the drop, it expires a ttl later, unless it is released.
+pub(super) struct KeptLease {
+    lease: Arc<WriteLease>,
+    guard: LeaseGuard,
+}
+
+impl KeptLease {
+    /// `None` for any other provider, and if the lease has expired already.
+    pub(super) fn new(lease: &Arc<WriteLease>, guard: &LeaseGuard) -> Option<Self> {
+        let is_kept = lease.process_lock(BuiltIn)?.set_kept(guard, true);
+        is_kept.then(|| Self { lease: lease.clone(), guard: guard.clone() })
+    }
+}
+
+impl Drop for KeptLease {
+    fn drop(&mut self) {
+        if let Some(lock) = self.lease.process_lock(BuiltIn) {
+            lock.set_kept(&self.guard, false);
+        }
+    }
 }
 
 impl WriteGuard {
-    pub(super) fn new(state: Arc<GuardState>, lease: Option<Arc<Lease>>, provider: &Arc<WriteLease>) -> Self {
+    pub(super) fn new(
+        state: Arc<GuardState>,
+        lease: Option<Arc<Lease>>,
+        provider: &Arc<WriteLease>,
+        kept: Option<KeptLease>,
+    ) -> Self {
         let provider = if state.lease_state.has_watchdog() { Some(provider.clone()) } else { None };
-        Self { state, _lease: lease, _provider: provider }
+        Self { state, _lease: lease, _provider: provider, _kept: kept }
     }
 
     /// The heartbeat task notices, and releases the lease.
@@ -104,7 +132,8 @@ impl WriteGuard {
     /// # Errors
     /// [`WriteLost`] if the guard was lost before the future completed.
     pub async fn guard<F: Future>(&self, future: F) -> Result<F::Output, WriteLost> {
-        let output = self.state.lease_state.guard(pin!(future)).await.map_err(|reason| self.state.loss(reason))?;
+        let output =
+            self.state.lease_state.guard(pin!(future)).await.map_err(|reason| self.state.loss(reason))?;
         self.check().map(|()| output)
     }
 
@@ -115,7 +144,8 @@ impl WriteGuard {
         self.state.token
     }
 
-    /// The time until the deadline, by this process's own clock. Zero once the guard is lost.
+    /// The time until the deadline, by this process's own clock. Zero once the guard is lost. For a guard without a deadline,
+    /// it is at most the ttl, and begins again when it has run out.
     #[must_use]
     pub fn remaining(&self) -> Duration {
         self.state.lease_state.remaining()

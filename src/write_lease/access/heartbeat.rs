@@ -83,7 +83,7 @@ impl Backing {
     async fn release(self, lease: &WriteLease, guard: &GuardState) {
         let released = match self {
             // A release after the deadline could hit the next holder.
-            Self::Provider(_) if !guard.lease_state().time_until_release().is_zero() => {
+            Self::Provider(_) if guard.lease_state().has_dropped_work() => {
                 return runtime::log_limited!(warn, lease = guard.description(), "{DROPPED_WORK}");
             }
             Self::Agent(lease) => lease.release_ended().await.map_err(Error::from),
@@ -113,6 +113,8 @@ pub(super) struct HeartbeatTask {
     pub(super) lease: Arc<WriteLease>,
     pub(super) guard: Arc<GuardState>,
     pub(super) backing: Backing,
+    /// Whether the lease lasts for as long as the guard lives.
+    pub(super) is_kept: bool,
 }
 
 impl HeartbeatTask {
@@ -139,7 +141,7 @@ impl HeartbeatTask {
 
     /// Runs until the lease is lost or released. Then it sets `done`.
     async fn run(self, host: Option<Host>, spawned: Moment, done: watch::Sender<bool>) {
-        let Self { lease, guard, backing } = self;
+        let Self { lease, guard, backing, is_kept } = self;
         let hold = async {
             match &backing {
                 Backing::Agent(granted) => pass_on_recall(granted, &guard).await,
@@ -154,7 +156,7 @@ impl HeartbeatTask {
 
         match end {
             Either::First(reason) if reason.is_voluntary() => {
-                if wait_for_owner(&guard).await {
+                if wait_for_owner(&guard, is_kept).await {
                     backing.release(&lease, &guard).await;
                 }
             }
@@ -175,8 +177,9 @@ impl HeartbeatTask {
 }
 
 /// A closed access ends the guard, but only its owner gives it up. Returns whether the owner has done so in time for a release.
-async fn wait_for_owner(guard: &GuardState) -> bool {
-    if guard.dropped.is_cancelled() {
+async fn wait_for_owner(guard: &GuardState, is_kept: bool) -> bool {
+    if is_kept || guard.dropped.is_cancelled() {
+        guard.dropped.cancelled().await;
         return true;
     }
 

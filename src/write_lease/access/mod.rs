@@ -43,6 +43,13 @@
 //! heartbeat can't renew a released lease, except one that timed out and arrives later: the provider has to reject
 //! that one.
 //!
+//! # A paused writer
+//!
+//! No deadline stops a writer that is paused between its check and its write. A `Local` lease and a file need no deadline, because
+//! they end with their process. So they are [kept](KeptLease) while the guard lives. Any other lease must expire, so the program has
+//! to choose a protection. Rejected: a watchdog by default. Its kill would surprise an embedding program in an outage, and it refuses
+//! process 1 and systems other than Linux.
+//!
 //! # Readers
 //!
 //! There is no read lock, so a writer never blocks a reader. A store whose readers could see half a write needs
@@ -65,7 +72,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::guard::WriteGuard;
 use self::{
-    guard::GuardState,
+    guard::{GuardState, KeptLease},
     heartbeat::{Backing, HeartbeatTask, TaskRuntime, release},
 };
 use crate::{
@@ -79,7 +86,7 @@ use crate::{
         watch,
     },
     types::{Drift, Token, limits::TTL_MAX},
-    write_lease::{LeaseGuard, LocalLease, RaftLease, StoreLease, WriteLease},
+    write_lease::{BuiltIn, LeaseGuard, LocalLease, RaftLease, StoreLease, WriteLease, WriteLeaseProvider as _},
 };
 
 /// Access to a resource with many readers and one writer: read-only, or read-write with a [`WriteLease`].
@@ -105,6 +112,15 @@ use crate::{
 /// assert!(matches!(refused, Err(Error::Access(AccessError::ReadOnly))));
 /// # Ok(()) }
 /// ```
+///
+/// # A paused writer
+///
+/// With [`WriteLease::Local`], a [`LocalLease`] or a [file](StoreLease::file), a guard keeps its lease for as long as it lives, as with
+/// `flock`. A hung writer then blocks the others until it is killed.
+///
+/// Any other lease can expire under a paused writer, which then overwrites the data of the next one. So a write fails with
+/// [`AccessError::Unprotected`] until you have chosen [`watchdog`](Self::watchdog), [`fenced`](Self::fenced) or
+/// [`danger_unfenced`](Self::danger_unfenced).
 #[derive(Clone)]
 pub struct Access {
     /// `None`: read-only.
@@ -114,6 +130,8 @@ pub struct Access {
     ttl_at_most: Duration,
     grace_period: Option<Duration>,
     has_watchdog: bool,
+    /// Whether the program has said that its storage stops a late write, or that it accepts one.
+    accepts_expiry: bool,
     find_token: Option<Arc<FindToken>>,
     host: HostSettings,
     writer: Arc<Mutex<Writer>>,
@@ -144,6 +162,8 @@ impl Access {
 
     /// Read-write access. Nothing is acquired before [`write`](Self::write). If this build doesn't support the kind
     /// of lease, `write` fails; call [`WriteLease::provider`] to find out earlier.
+    ///
+    /// Unless the lease is local or a file, also choose what stops [a paused writer](Self#a-paused-writer).
     #[must_use]
     pub fn read_write(lease: WriteLease) -> Self {
         Self::new(Some(Arc::new(lease)))
@@ -157,6 +177,7 @@ impl Access {
             ttl_at_most: TTL_MAX,
             grace_period: None,
             has_watchdog: false,
+            accepts_expiry: false,
             find_token: None,
             host: HostSettings::default(),
             writer: Arc::default(),
@@ -204,6 +225,23 @@ impl Access {
     #[must_use]
     pub fn watchdog(mut self) -> Self {
         self.has_watchdog = true;
+        self
+    }
+
+    /// Says that the storage checks tokens: the program sends [`WriteGuard::token`] before its first read and with each write, and the
+    /// storage refuses a smaller token than the last, as a [`Fence`](crate::Fence) does. The library can't verify that.
+    #[must_use]
+    pub fn fenced(mut self) -> Self {
+        self.accepts_expiry = true;
+        self
+    }
+
+    /// Permits writes with neither a [watchdog](Self::watchdog) nor [storage that checks tokens](Self::fenced).
+    ///
+    /// Hazard: a writer that is paused beyond its ttl can overwrite the commits of the next writer.
+    #[must_use]
+    pub fn danger_unfenced(mut self) -> Self {
+        self.accepts_expiry = true;
         self
     }
 
@@ -289,6 +327,13 @@ impl Access {
     async fn begin_attempt(&self) -> Result<WriteAttempt<'_>, AccessError> {
         let lease = self.lease.as_ref().ok_or(AccessError::ReadOnly)?;
         Spawner::try_current().ok_or(AccessError::NoRuntime)?;
+
+        // No choice helps if this build lacks the provider, so that error comes first.
+        let can_expire = lease.provider().is_ok() && lease.process_lock(BuiltIn).is_none();
+        if can_expire && !self.has_watchdog && !self.accepts_expiry {
+            return Err(AccessError::Unprotected { lease: format!("{lease:?}") });
+        }
+
         let (acquiring, previous) = Acquiring::begin(&self.writer)?;
         if let Some(previous) = previous {
             // Before that guard is released, the provider would refuse a second writer.
@@ -344,7 +389,12 @@ impl Access {
             return Err(error.into());
         }
 
-        let expiry = HolderExpiry::new(sent, remaining, self.clock_drift_max);
+        // A watchdog is for a program that wants its paused writer replaced.
+        let kept = if self.has_watchdog { None } else { KeptLease::new(lease, &guard) };
+        let mut expiry = HolderExpiry::new(sent, remaining, self.clock_drift_max);
+        if kept.is_some() {
+            expiry = expiry.kept();
+        }
         let lease_state = Arc::new(match kill_timer {
             Some(timer) => {
                 LeaseState::with_watchdog(clock, expiry, timer, format!("the write guard of {lease:?}"), None)
@@ -352,7 +402,7 @@ impl Access {
             None => LeaseState::new(clock, expiry),
         });
         let Err(reason) = lease_state.check() else {
-            return Ok(Granted { lease_state, token, backing: Backing::Provider(guard) });
+            return Ok(Granted { lease_state, token, backing: Backing::Provider(guard), kept });
         };
 
         release_unusable(lease, guard, remaining, spawner);
@@ -423,6 +473,7 @@ struct Granted {
     lease_state: Arc<LeaseState>,
     token: Option<Token>,
     backing: Backing,
+    kept: Option<KeptLease>,
 }
 
 impl From<Lease> for Granted {
@@ -431,6 +482,7 @@ impl From<Lease> for Granted {
             lease_state: lease.state().clone(),
             token: Some(lease.token()),
             backing: Backing::Agent(Arc::new(lease)),
+            kept: None,
         }
     }
 }
@@ -473,7 +525,7 @@ impl WriteAttempt<'_> {
     /// Starts the heartbeat task. From now on, that task releases the lease when the guard ends.
     fn finish(self, granted: Granted) -> Result<WriteGuard> {
         let Self { acquiring, lease, runtime, grace_period } = self;
-        let Granted { lease_state, token, backing } = granted;
+        let Granted { lease_state, token, backing, kept } = granted;
         let raft_lease = backing.lease();
 
         let (done, is_done) = watch::channel(false);
@@ -490,8 +542,8 @@ impl WriteAttempt<'_> {
             guard.lease_state().disarm();
             guard.end(LossReason::AccessClosed);
         }
-        HeartbeatTask { lease: lease.clone(), guard: guard.clone(), backing }.spawn(runtime, done);
-        let guard = WriteGuard::new(guard, raft_lease, lease);
+        HeartbeatTask { lease: lease.clone(), guard: guard.clone(), backing, is_kept: kept.is_some() }.spawn(runtime, done);
+        let guard = WriteGuard::new(guard, raft_lease, lease, kept);
         if closed { Err(AccessError::Closed.into()) } else { Ok(guard) }
     }
 }

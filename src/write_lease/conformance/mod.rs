@@ -224,7 +224,7 @@ impl Setup<'_> {
     }
 
     fn access(&self) -> Access {
-        let access = Access::read_write(self.connect()).ttl_at_most(self.ttl());
+        let access = Access::read_write(self.connect()).danger_unfenced().ttl_at_most(self.ttl());
         match self.suite.find_token.clone() {
             Some(find) => access.tokens_from(move |guard| find(guard)),
             None => access,

@@ -206,6 +206,7 @@ fn closed_access_of_any_provider_keeps_its_lease_until_the_drop_or_the_kill() {
                     "file" => WriteLease::Store(file.clone()),
                     _ => WriteLease::Raft(RaftLease::new(&sim.agent(agent).unwrap(), NAME).unwrap().ttl(TTL)),
                 })
+                .danger_unfenced()
             };
             let write = async |access: Access| {
                 sim.spawn_on(0, async move { access.watchdog().write().await.unwrap() }).await.unwrap()
@@ -245,7 +246,8 @@ fn request_fails_with_a_remedy_where_the_promise_cannot_be_kept() {
         let client = sim.client(1, "writer").clock(clock).connect().await.unwrap();
         assert_refused(client.lease(NAME).watchdog().acquire().await.unwrap_err().into(), "default clock");
 
-        let short = Access::read_write(WriteLease::Custom(Box::new(LocalLease::new(NAME).unwrap().ttl(S))));
+        let short = Access::read_write(WriteLease::Custom(Box::new(LocalLease::new(NAME).unwrap().ttl(S))))
+            .danger_unfenced();
         let watched = short.clone().watchdog();
         let refused = sim.spawn_on(0, async move { watched.write_when_free().await }).await.unwrap();
         assert_refused(refused.unwrap_err(), "choose a ttl");

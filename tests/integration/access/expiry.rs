@@ -249,7 +249,7 @@ async fn acquire_fails_when_the_clock_goes_back_meanwhile() {
     let provider = FaultyProvider::new();
     provider.set_acquire(SuccessThenDelay(SECOND));
     let clock = Arc::new(ManualClock::at(Moment::ZERO + SECOND * 100));
-    let access = Access::read_write(provider.write_lease()).clock(Arc::clone(&clock) as _);
+    let access = Access::read_write(provider.write_lease()).danger_unfenced().clock(Arc::clone(&clock) as _);
     let (granted, ()) = with_timeout(futures_util::future::join(access.write(), async {
         provider.wait_for_calls(Call::Acquire, 1).await;
         clock.set(clock.now() - SECOND);

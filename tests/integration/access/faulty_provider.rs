@@ -269,7 +269,7 @@ pub(crate) fn new_access(provider: &FaultyProvider) -> Access {
 
 /// The same without a limit for the provider's dates.
 pub(crate) fn access_by_dates(provider: &FaultyProvider) -> Access {
-    Access::read_write(provider.write_lease()).clock(TokioClock::new())
+    Access::read_write(provider.write_lease()).danger_unfenced().clock(TokioClock::new())
 }
 
 /// Sleeps until the provider has this age.

@@ -42,11 +42,12 @@ async fn guard_that_outlasts_its_grace_period_is_left_to_expire() {
 async fn shutdown_of_the_agent_waits_for_the_work_and_then_releases() {
     simulate_time();
     let (cluster, a, b) = start_two_writers().await;
-    let guard = Access::read_write(a).grace_period(6 * TTL).write_when_free().await.unwrap();
+    let guard =
+        Access::read_write(a).danger_unfenced().grace_period(6 * TTL).write_when_free().await.unwrap();
     let began = Instant::now();
     tokio::join!(finish_work(guard), cluster.agents[0].shutdown());
     assert!(began.elapsed() < 3 * TTL);
-    let _next = Access::read_write(b).write().await.unwrap();
+    let _next = Access::read_write(b).danger_unfenced().write().await.unwrap();
 }
 
 #[tokio::test]
@@ -54,7 +55,7 @@ async fn no_stop_releases_a_lease_of_the_cluster_after_the_grace_period() {
     simulate_time();
     let (cluster, a, b) = start_two_writers().await;
     for (lease, is_shutdown) in [(a, false), (b, true)] {
-        let access = Access::read_write(lease).grace_period(SECOND / 10);
+        let access = Access::read_write(lease).danger_unfenced().grace_period(SECOND / 10);
         let guard = access.write_when_free().await.unwrap();
         if is_shutdown {
             cluster.agents[1].shutdown().await;
@@ -72,8 +73,8 @@ async fn no_stop_releases_a_lease_of_the_cluster_after_the_grace_period() {
 async fn revoked_guard_is_released_only_when_it_is_dropped() {
     simulate_time();
     let (cluster, a, b) = start_two_writers().await;
-    let guard = Access::read_write(a).grace_period(TTL).write().await.unwrap();
-    let next = Access::read_write(b);
+    let guard = Access::read_write(a).danger_unfenced().grace_period(TTL).write().await.unwrap();
+    let next = Access::read_write(b).danger_unfenced();
     cluster.agents[1].revoke("graph.db", "a test").await.unwrap();
     guard.recalled().await;
     next.write_within(SECOND / 4).await.unwrap_err();

@@ -47,7 +47,7 @@ async fn read_only_access_works_beside_a_writer_and_gives_no_guard() {
 async fn isolated_writer_loses_its_guard_before_the_next_grant() {
     simulate_time();
     let (cluster, a, b) = start_two_writers().await;
-    let (a, b) = (Access::read_write(a), Access::read_write(b));
+    let (a, b) = (Access::read_write(a).danger_unfenced(), Access::read_write(b).danger_unfenced());
     let old = with_timeout(a.write()).await.unwrap();
     cluster.isolate(0);
     old.check().unwrap();
@@ -98,8 +98,10 @@ async fn time_of_a_slow_acquire_is_subtracted_from_the_ttl() {
 async fn guard_reports_the_holder_and_the_reason_from_its_agent() {
     simulate_time();
     let (cluster, a, b) = start_two_writers().await;
-    let guard = with_timeout(Access::read_write(a).write()).await.unwrap();
-    let Err(Error::Acquire(AcquireError::Held { holder, .. })) = Access::read_write(b).write().await else {
+    let guard = with_timeout(Access::read_write(a).danger_unfenced().write()).await.unwrap();
+    let Err(Error::Acquire(AcquireError::Held { holder, .. })) =
+        Access::read_write(b).danger_unfenced().write().await
+    else {
         panic!("the second `write` must fail")
     };
     assert_eq!((holder.agent.as_str(), Some(holder.token)), ("agent-0", guard.token()));
@@ -111,7 +113,7 @@ async fn guard_reports_the_holder_and_the_reason_from_its_agent() {
 async fn guard_keeps_its_agent_running_after_all_other_handles_are_dropped() {
     simulate_time();
     let (cluster, a, b) = start_two_writers().await;
-    let (a, b) = (Access::read_write(a), Access::read_write(b));
+    let (a, b) = (Access::read_write(a).danger_unfenced(), Access::read_write(b).danger_unfenced());
     let guard = with_timeout(a.write()).await.unwrap();
     drop(a);
     let others = cluster.agents.into_iter().skip(1).collect::<Vec<_>>();
@@ -124,7 +126,7 @@ async fn guard_keeps_its_agent_running_after_all_other_handles_are_dropped() {
 #[cfg(not(feature = "dynamodb"))]
 #[tokio::test]
 async fn missing_provider_is_an_error_that_names_the_cargo_feature() {
-    let access = Access::read_write(WriteLease::DynamoDB { table: "locks".into() });
+    let access = Access::read_write(WriteLease::DynamoDB { table: "locks".into() }).danger_unfenced();
     for _ in 0..2 {
         let error = access.write().await.unwrap_err();
         assert!(matches!(error, Error::Unavailable { .. }), "{error}");

@@ -31,7 +31,7 @@ fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
 
 /// Asks again if a busy disk takes too long.
 fn write(runtime: &Runtime, lease: WriteLease) -> WriteGuard {
-    runtime.block_on(Access::read_write(lease).write_when_free()).unwrap()
+    runtime.block_on(Access::read_write(lease).danger_unfenced().write_when_free()).unwrap()
 }
 
 #[test]

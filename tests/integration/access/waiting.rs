@@ -68,12 +68,15 @@ async fn clones_of_an_access_take_turns_in_their_order() {
 async fn writers_of_a_cluster_queue_in_their_order() {
     simulate_time();
     let (cluster, a, b) = start_two_writers().await;
-    let guard = Access::read_write(a).write().await.unwrap();
-    let mut accesses = vec![Access::read_write(b)];
+    let guard = Access::read_write(a).danger_unfenced().write().await.unwrap();
+    let mut accesses = vec![Access::read_write(b).danger_unfenced()];
     for name in ["one", "two", "three"] {
-        accesses.push(Access::read_write(WriteLease::Raft(
-            RaftLease::new(&cluster.connect(name).await, "graph.db").unwrap(),
-        )));
+        accesses.push(
+            Access::read_write(WriteLease::Raft(
+                RaftLease::new(&cluster.connect(name).await, "graph.db").unwrap(),
+            ))
+            .danger_unfenced(),
+        );
     }
     assert_eq!(order_of_turns(guard, accesses).await, [0, 1, 2, 3]);
 }
@@ -104,7 +107,10 @@ async fn time_limit_bounds_the_wait_and_an_attempt_gets_one_more_second() {
 async fn waiter_leaves_the_queue_of_the_cluster_when_its_time_ends_or_its_access_is_closed() {
     simulate_time();
     let (cluster, a, b) = start_two_writers().await;
-    let (_guard, waiter) = (Access::read_write(a).write().await.unwrap(), Access::read_write(b));
+    let (_guard, waiter) = (
+        Access::read_write(a).danger_unfenced().write().await.unwrap(),
+        Access::read_write(b).danger_unfenced(),
+    );
     let waiters = async || cluster.agents[0].holder("graph.db").await.unwrap().unwrap().waiters;
     assert!(!timed_out(waiter.write_within(SECOND * 5).await).1);
     assert_eq!(waiters().await, 0);
@@ -141,7 +147,8 @@ async fn error_that_stays_ends_the_wait() {
     simulate_time();
     let folder = tempfile::tempdir().unwrap();
     let lease = StoreLease::file(folder.path().join("missing/write.lock")).unwrap();
-    let refused = with_timeout(Access::read_write(WriteLease::Store(lease)).write_when_free()).await;
+    let refused =
+        with_timeout(Access::read_write(WriteLease::Store(lease)).danger_unfenced().write_when_free()).await;
     assert!(matches!(refused, Err(Error::Store(StoreError::Refused { .. }))), "{refused:?}");
     assert!(matches!(Access::read_only().write_when_free().await, Err(Error::Access(AccessError::ReadOnly))));
 }
@@ -152,7 +159,11 @@ async fn each_waiting_task_of_an_access_is_told_the_holder() {
     let (cluster, a, b) = start_two_writers().await;
     let provider = FaultyProvider::new();
     for (holder, waiter, expected) in [
-        (Access::read_write(a), Access::read_write(b), format!("held by {}", cluster.agents[0].name())),
+        (
+            Access::read_write(a).danger_unfenced(),
+            Access::read_write(b).danger_unfenced(),
+            format!("held by {}", cluster.agents[0].name()),
+        ),
         (new_access(&provider), new_access(&provider), "another writer holds the lease".to_owned()),
     ] {
         let _guard = holder.write().await.unwrap();

@@ -62,7 +62,8 @@ fn blocked_runtime_stops_neither_renewals_nor_votes() {
     let (host, elsewhere) = (runtime(), runtime());
     let cluster = start(&host, 3, |agent| agent);
     let own = host.block_on(cluster.client("own").connect()).unwrap();
-    let access = Access::read_write(WriteLease::Raft(RaftLease::new(&cluster.agents[0], "guard").unwrap()));
+    let access = Access::read_write(WriteLease::Raft(RaftLease::new(&cluster.agents[0], "guard").unwrap()))
+        .danger_unfenced();
     let guard = host.block_on(access.write()).unwrap();
     let handles = cluster.agents.iter().map(|agent| &**agent).chain([&*own]);
     let mut leases =

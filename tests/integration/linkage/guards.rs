@@ -57,7 +57,7 @@ async fn guard_survives_a_restart_of_its_agent_while_a_client_sends_the_heartbea
 async fn restart_of_a_killed_agent_frees_the_lease_of_access_but_no_bare_guard() {
     let cluster = start_test_cluster(3).await;
     let lease = |name| RaftLease::new(&cluster.agent(0).unwrap(), name).unwrap().ttl(LONG);
-    let access = || Access::read_write(WriteLease::Raft(lease("access")));
+    let access = || Access::read_write(WriteLease::Raft(lease("access"))).danger_unfenced();
     let guard = lease("bare").acquire().await.unwrap();
     let lost = access().write().await.unwrap();
     let _restarted = cluster.restart(0).await.unwrap();

@@ -58,25 +58,20 @@ async fn killed_process_frees_its_lease_without_waiting_for_the_ttl() {
 /// The exception from the other systems: a paused process keeps the lock.
 #[cfg(unix)]
 #[tokio::test]
-async fn paused_process_keeps_its_lease_and_loses_it_when_it_goes_on() {
+async fn paused_process_keeps_its_lease_also_when_it_goes_on() {
     let folder = tempfile::tempdir().unwrap();
     let mut paused = start_writer(folder.path());
     let lease = lease_in(folder.path());
-    let token = loop {
-        let token: u64 = paused.wait_for("granted ").parse().unwrap();
-        paused.signal("-STOP");
-        let Ok(guard) = lease.acquire().await else { break token };
-        // On a busy machine, the writer may lose its lease before it is paused.
-        lease.release(guard).await.unwrap();
-        paused.signal("-CONT");
-    };
-    let started = Instant::now();
-    while started.elapsed() < ttl("FILE") * 5 / 4 {
-        lease.acquire().await.unwrap_err();
-        tokio::time::sleep(ttl("FILE") / 20).await;
+    let token: u64 = paused.wait_for("granted ").parse().unwrap();
+    for signal in ["-STOP", "-CONT"] {
+        paused.signal(signal);
+        let started = Instant::now();
+        while started.elapsed() < ttl("FILE") * 5 / 4 {
+            lease.acquire().await.unwrap_err();
+            tokio::time::sleep(ttl("FILE") / 20).await;
+        }
     }
-    paused.signal("-CONT");
-    assert_eq!(paused.wait_for("lost "), token.to_string());
+
     paused.let_release();
     let guard = with_timeout("the lease", Access::read_write(lease).write_when_free()).await.unwrap();
     assert!(guard.token().unwrap().get() > token);

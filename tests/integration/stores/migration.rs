@@ -52,10 +52,12 @@ async fn writers_of_neighbouring_steps_exclude_each_other() {
     simulate_time();
     let folder = tempfile::tempdir().unwrap();
     let (cluster, _, _) = start_two_writers().await;
-    let old = |path: &Path| Some(Access::read_write(connect("FILE", path.to_str().unwrap(), "write.lock")));
+    let old = |path: &Path| {
+        Some(Access::read_write(connect("FILE", path.to_str().unwrap(), "write.lock")).danger_unfenced())
+    };
     let new = |agent: usize| {
         let lease = RaftLease::new(&cluster.agents[agent], "orders").unwrap();
-        Some(Access::read_write(WriteLease::Raft(lease.ttl(TTL))))
+        Some(Access::read_write(WriteLease::Raft(lease.ttl(TTL))).danger_unfenced())
     };
     // Two processes in each step.
     let only_old = || Writer { old: old(folder.path()), new: None };

@@ -113,7 +113,7 @@ async fn child() {
         // The parent has ended.
         std::process::exit(0);
     });
-    let access = Access::read_write(connect(system, address, LEASE));
+    let access = Access::read_write(connect(system, address, LEASE)).danger_unfenced();
     let resource = Path::new(folder).join(RESOURCE);
     let mut releases = false;
     loop {

@@ -56,7 +56,7 @@ async fn child() {
     if std::env::var_os(IS_CHILD).is_none() {
         return;
     }
-    let access = || Access::read_write(WriteLease::DynamoDB { table: "leases".into() });
+    let access = || Access::read_write(WriteLease::DynamoDB { table: "leases".into() }).danger_unfenced();
     let write = async || match access().write().await {
         Err(error) if error.is_retryable() => Err(error),
         answer => Ok(answer),

@@ -161,7 +161,7 @@ async fn check_processes(system: &'static str) {
 /// Kills the server while a writer holds the lease. `.ci/with-stores` starts it again.
 async fn check_restart(system: &'static str) {
     let server = Server::find(system).await;
-    let access = || Access::read_write(connect(system, &server.address, "restart"));
+    let access = || Access::read_write(connect(system, &server.address, "restart")).danger_unfenced();
     let (first, second) = (access(), access());
     let started = Instant::now();
     let write = async |access: &Access| loop {

@@ -65,7 +65,7 @@ async fn silent_server_costs_neither_a_guard_nor_an_acquire() {
         addresses.push(proxy.add_agent("server", &server).await.unwrap());
     }
     let servers = addresses.join(",");
-    let access = Access::read_write(WriteLease::Store(lease(&servers, "silent")));
+    let access = Access::read_write(WriteLease::Store(lease(&servers, "silent"))).danger_unfenced();
     let guard = eventually(async || access.write().await).await;
     // In the last two rounds, the holder certainly uses the server that falls silent.
     for silent in [&proxies[0], &proxies[1], &proxies[0]] {

@@ -359,8 +359,8 @@ pub(crate) struct GuardArgs {
     #[arg(long)]
     pub(crate) leave_running: bool,
     /// Milliseconds to wait for the processes that a successful command leaves behind
-    #[arg(long, default_value_t = 0)]
-    pub(crate) linger_ms: u64,
+    #[arg(long)]
+    pub(crate) linger_ms: Option<u64>,
     /// Don't start the command without a watchdog
     #[arg(long)]
     pub(crate) needs_watchdog: bool,

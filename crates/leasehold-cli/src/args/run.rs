@@ -89,33 +89,34 @@ descendants get SIGTERM, and SIGKILL after the grace period (--grace), both
 before the lease expires. The same happens if the lease is revoked, or if
 `run` itself is killed or stopped. The grace period is shortened if it doesn't
 fit before the expiry. On systems other than Linux, descendants that leave the
-process group are not reached, processes that the command leaves behind get no
-grace period, and a command that becomes a daemon doesn't keep the lease.
+process group are not reached, and processes that a failed command leaves behind
+get no grace period.
 
 Watchdog: on Linux, a timer of the kernel kills the command before the lease
 ends even if `run` is paused with it, as in a frozen container. The kill reaches
-the command, the process group in which it starts, and a group that it leads. It
-misses groups that descendants make, such as daemons, and other users' processes
-unless `run` is root. A command that cgroup v1 has frozen is killed only at the
-thaw, and can run for a moment. Without a watchdog, a paused command can wake up
-and write after its successor, unless a fence stops it.
+the process groups of the command and its descendants. It misses a group that
+is younger than a quarter of a second, and other users' processes unless `run`
+is root. A command that cgroup v1 has frozen is killed only at the thaw, and can
+run for a moment. Without a watchdog, a paused command can wake up and write
+after its successor, unless a fence stops it.
 
 Other users: `run` can't end processes of another user. So it refuses sudo, su,
 doas and pkexec as the command. Use `sudo leasehold run …` instead. If a script
 uses them, `run` keeps the lease until they have ended, but can't end them when
 the lease is lost.
 
-End of the command: after a success, `run` keeps the lease and waits for the
-processes that are left in the command's session, such as gzip in
-`dump > >(gzip >file)`. It names them after a second. If they outlast --linger,
-`run` ends them and exits with 1. SIGTERM, SIGINT, SIGQUIT and SIGHUP end the
-wait as they end a command, and after an earlier SIGTERM it lasts only for the
-grace period. All other processes that the command leaves behind get SIGTERM,
-then SIGKILL after the grace period. Then `run` releases the lease. On Linux, a
-command that becomes a daemon goes on, and `run` keeps the lease until the
-daemon ends. With --leave-running, `run` releases the lease as soon as the
-command exits, and a service that it has started lives on. The service is still
-ended if the lease is lost before that, or if a signal kills the command.
+End of the job: the command inherits a pipe. Its job lasts while a descendant
+has that pipe or is in the command's session, such as gzip in
+`dump > >(gzip >file)`, and most daemons. After a success, `run` keeps the lease
+and waits for the job, and names its processes after a second. Then it names the
+other descendants, which go on without the lease, and exits with 0. If the job
+outlasts --linger, `run` ends all descendants and exits with 1. SIGTERM, SIGINT,
+SIGQUIT and SIGHUP end the wait as they end a command, and after an earlier
+SIGTERM it lasts only for the grace period. After a failure, all descendants get
+SIGTERM, then SIGKILL after the grace period. With --leave-running, `run`
+releases the lease as soon as the command exits, and a service that it has
+started lives on. The service is still ended if the lease is lost before that,
+or if a signal kills the command.
 
 Signals: SIGTERM, SIGINT, SIGHUP, SIGQUIT, SIGUSR1, SIGUSR2, SIGWINCH and
 SIGCONT are passed on to the command's process group. Signals that were ignored
@@ -268,19 +269,18 @@ pub(crate) struct RunArgs {
     /// On Linux, the command has one whenever the system allows it
     #[arg(long, help_heading = COMMAND)]
     pub(crate) watchdog: bool,
-    /// Wait this long for the processes that it leaves
+    /// Limit the wait for the processes that it leaves
     ///
-    /// After the command's success, `run` waits for them, then ends them and fails. With 0, it ends them at once, and succeeds
+    /// After this time, `run` ends them and fails. With 0, it ends them at once, and succeeds [default: no limit]
     #[arg(
         long,
         value_parser = parse_duration,
-        default_value = "1m",
         value_name = "DURATION",
         conflicts_with = "leave_running",
         help_heading = COMMAND
     )]
-    pub(crate) linger: Duration,
-    /// Don't end the processes that it leaves behind
+    pub(crate) linger: Option<Duration>,
+    /// Don't wait for the processes that it leaves
     ///
     /// They go on without the lease, as with flock -o
     #[arg(long, short = 'o', help_heading = COMMAND)]

@@ -15,7 +15,7 @@ const SERVICE: &str = "trap 'echo signalled' HUP USR1 USR2 TERM
     while kill -0 $!; do sleep 0.05; done";
 
 fn start(agent: &SingleAgent, flags: &[&str], script: &str) -> Process {
-    agent.spawn(&[&["run", "x"], flags, &["--", "sh", "-c", script, SERVICE]].concat())
+    agent.spawn(&[&["run", "x"], flags, &["--", "sh", "-c", script]].concat())
 }
 
 fn wait_for_worker(run: &Process) -> Orphan {
@@ -25,23 +25,18 @@ fn wait_for_worker(run: &Process) -> Orphan {
 #[test]
 fn worker_gets_no_signal_until_the_lease_is_lost() {
     let agent = SingleAgent::start(LONG_TTL);
-    for script in [SERVICE, r#"setsid sh -c "$0" &"#] {
-        let run = start(&agent, &TO_COMMAND, script);
-        let worker = wait_for_worker(&run);
-        if script != SERVICE {
-            wait_for("the daemon", || run.stderr().find("has become a daemon"));
-        }
+    let run = start(&agent, &TO_COMMAND, SERVICE);
+    let worker = wait_for_worker(&run);
 
-        for (earlier, signal) in RELOADS.into_iter().chain([Signal::TERM]).enumerate() {
-            run.signal(signal);
-            wait_for(signal, || run.stdout().matches("signalled").nth(earlier).map(drop));
-            assert!(is_alive(worker.0), "{signal:?}");
-        }
-
-        agent.output(&["revoke", "x", "--reason", "a test"]).assert(0, &[]);
-        assert_eq!(run.wait().code, 76);
-        assert!(!is_alive(worker.0));
+    for (earlier, signal) in RELOADS.into_iter().chain([Signal::TERM]).enumerate() {
+        run.signal(signal);
+        wait_for(signal, || run.stdout().matches("signalled").nth(earlier).map(drop));
+        assert!(is_alive(worker.0), "{signal:?}");
     }
+
+    agent.output(&["revoke", "x", "--reason", "a test"]).assert(0, &[]);
+    assert_eq!(run.wait().code, 76);
+    assert!(!is_alive(worker.0));
 }
 
 #[test]

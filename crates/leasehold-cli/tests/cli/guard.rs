@@ -99,7 +99,7 @@ fn processes_that_the_command_leaves_behind_are_ended() {
     assert!(requested.elapsed() >= Duration::from_millis(300), "they have the grace period");
     let output = run.wait();
     assert_eq!(output.code, 7);
-    assert!(output.stderr.contains("start it in the foreground"), "{output:?}");
+    assert!(output.stderr.contains("they are ended"), "{output:?}");
 }
 
 /// Starts a shell that becomes a daemon, and returns its process id.
@@ -109,7 +109,7 @@ fn run_daemon(agent: &SingleAgent) -> (Process, i32) {
     let script = "setsid sh -c 'echo $$ > $FILE; while :; do sleep 0.1; done' & exit 0";
     let run = Process::spawn(agent.command(&["run", "x", "--", "sh", "-c", script]).env("FILE", &file));
     let pid = wait_for("the daemon", || fs::read_to_string(&file).ok()?.trim().parse().ok());
-    let note = format!("has become a daemon, process {pid};");
+    let note = format!("\"sh\" ({pid})");
     wait_for("`run` to report it", || run.stderr().contains(&note).then_some(()));
     (run, pid)
 }
@@ -121,7 +121,7 @@ fn the_lease_is_kept_while_a_daemon_of_the_command_runs() {
     pause(Duration::from_secs(5));
     assert!(is_alive(daemon) && agent.json(&["holder", "x"])["held"] == true);
     send_signal(daemon, Signal::TERM);
-    assert_eq!(run.wait().code, 128 + 15);
+    assert_eq!(run.wait().code, 0, "the code is that of the command");
     assert_eq!(agent.json(&["holder", "x"])["held"], false);
 
     let (run, daemon) = run_daemon(&agent);

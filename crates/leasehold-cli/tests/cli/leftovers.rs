@@ -15,6 +15,7 @@ use crate::{
 };
 
 const LEAVES_SLEEP: &str = "sleep 600 & echo $!";
+const CLOSES_PIPE: &str = "exec 30>&-";
 
 /// The script prints the process id of its leftover.
 fn start(agent: &SingleAgent, flags: &[&str], script: &str) -> (Process, Orphan) {
@@ -44,13 +45,31 @@ fn lease_is_kept_beyond_its_ttl_until_the_leftover_has_finished() {
 }
 
 #[test]
-fn leftover_of_another_group_or_of_the_commands_own_session_is_awaited() {
+fn leftover_with_the_pipe_or_in_the_session_is_awaited() {
     let agent = SingleAgent::start(LONG_TTL);
     let work = "sh -c 'sleep 1; echo done' &";
-    for command in [&["bash", "-c", &format!("set -m; {work}")][..], &["setsid", "sh", "-c", work]] {
+    let without_pipe = format!("{CLOSES_PIPE}; set -m; {work}");
+    let other_session = format!("exec 3>&- 4>&- 5>&- 6>&- 7>&- 8>&- 9>&-; setsid {work}");
+    for command in [
+        &["bash", "-c", &without_pipe][..],
+        &["setsid", "bash", "-c", &without_pipe],
+        &["sh", "-c", &other_session],
+    ] {
         let output = agent.output(&[&["run", "x", "--"], command].concat());
         assert_eq!((output.code, output.stdout.as_str()), (0, "done\n"), "{output:?}");
     }
+}
+
+#[test]
+fn process_outside_the_job_is_named_and_lives_on() {
+    let agent = SingleAgent::start(LONG_TTL);
+    let script = format!("{CLOSES_PIPE}; setsid sleep 600 >/dev/null 2>&1 & echo $!");
+    let output = agent.output(&["run", "x", "--", "bash", "-c", &script]);
+    let service = Orphan(output.stdout.trim().parse().unwrap());
+
+    output.assert(0, &[&format!("({}) running without the lease", service.0)]);
+    assert_eq!(agent.json(&["holder", "x"])["held"], false);
+    assert!(is_alive(service.0));
 }
 
 #[test]
@@ -65,13 +84,9 @@ fn leftover_that_outlasts_the_limit_is_ended_and_fails_the_run() {
 }
 
 #[test]
-fn nothing_is_awaited_with_zero_or_after_a_failure_or_in_another_session() {
+fn nothing_is_awaited_with_zero_or_after_a_failure() {
     let agent = SingleAgent::start(LONG_TTL);
-    for (linger, script, code) in [
-        ("0", LEAVES_SLEEP, 0),
-        ("1h", "sleep 600 & echo $!; exit 3", 3),
-        ("1h", "setsid sleep 600 & echo $!", 0),
-    ] {
+    for (linger, script, code) in [("0", LEAVES_SLEEP, 0), ("1h", "sleep 600 & echo $!; exit 3", 3)] {
         let (run, leftover) = start(&agent, &["--linger", linger], script);
         run.wait().assert(code, &["they are ended"]);
         assert!(!is_alive(leftover.0));
@@ -138,5 +153,6 @@ fn leftover_is_awaited_where_processes_can_not_be_listed() {
     };
     let output = run("1h", "(sleep 1; echo done) &");
     assert_eq!((output.code, output.stdout.as_str()), (0, "done\n"), "{output:?}");
+    assert_eq!(run("1h", "setsid sh -c 'sleep 1; echo done' &").stdout, "done\n");
     run("300ms", "sleep 600 &").assert(1, &["processes of the group"]);
 }

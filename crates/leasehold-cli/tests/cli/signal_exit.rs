@@ -122,7 +122,7 @@ fn signal_reaches_a_command_that_has_become_a_daemon() {
     let script = "setsid sh -c 'echo $$; while :; do sleep 0.1; done' & exit 0";
     let run = agent.spawn(&["run", "x", "--", "sh", "-c", script]);
     let daemon = Orphan(wait_for("the daemon", || run.stdout().trim().parse().ok()));
-    wait_for("`run` to report it", || run.stderr().contains("has become a daemon").then_some(()));
+    wait_for("`run` to report it", || run.stderr().contains("keeps the lease and waits").then_some(()));
     assert_ends_by(run, Signal::TERM);
     assert!(!is_alive(daemon.0));
 }

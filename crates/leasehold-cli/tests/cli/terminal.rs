@@ -433,7 +433,7 @@ fn ctrl_c_reaches_a_command_that_has_become_a_daemon() {
         "setsid --fork bash -c 'trap \"exit 3\" INT; while :; do sleep 0.05; done'",
     );
     terminal.type_keys(&format!("leasehold run x -- {command}\n"));
-    terminal.expect("has become a daemon");
+    terminal.expect("keeps the lease and waits");
     terminal.type_keys(CTRL_C);
     terminal.expect_shell_in_foreground();
 }

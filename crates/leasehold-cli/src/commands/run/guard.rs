@@ -54,11 +54,10 @@ use tokio::{
     net::{UnixStream, unix::OwnedReadHalf},
 };
 
-use self::leftovers::AfterSuccess;
 use super::{
     exit::{ENDING_SIGNALS, KEYBOARD_SIGNALS},
     guard_protocol::{FromGuard, Sender, ToGuard, receive_with_streams},
-    launch::launch,
+    launch::{Launched, launch},
     process_group::ProcessGroup,
     process_tree::{ProcessTree, become_subreaper},
     terminal::{self, Terminal},
@@ -84,6 +83,8 @@ const FINAL_READ_TIME: Duration = Duration::from_millis(5);
 const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// How long killed processes may take to disappear.
 const KILL_TIMEOUT: Duration = Duration::from_secs(1);
+/// A look for new process groups takes at most one part in so many of the guard's time.
+const SCAN_SHARE: u32 = 10;
 /// Reap at most this many processes before reading the clock again.
 const REAPED_AT_ONCE_MAX: usize = 64;
 
@@ -103,7 +104,7 @@ pub(super) fn kill_margin(ttl: Duration) -> Duration {
     (ttl / 16).min(Duration::from_millis(500))
 }
 
-/// Starts the command and guards it until none of its processes is left.
+/// Starts the command, and guards it until its job is over.
 pub(crate) async fn guard(args: GuardArgs) -> Result<(), CliError> {
     let misused = || CliError::new(format!("{COMMAND} is an internal command")).help("use `leasehold run`");
     let group = ProcessGroup::own().filter(|group| Some(*group) == ProcessGroup::led_by(std::process::id()));
@@ -152,18 +153,22 @@ pub(crate) async fn guard(args: GuardArgs) -> Result<(), CliError> {
         return Ok(());
     }
 
-    let Some((command, watchdog)) = launch(&args, streams, deadline, &mut to_run) else { return Ok(()) };
+    let Some(Launched { process: command, pipe, watchdog }) = launch(&args, streams, deadline, &mut to_run)
+    else {
+        return Ok(());
+    };
     // This also measures how long a scan takes.
     let can_scan = tree.is_alive().is_some();
     let mut guard = Guard {
         command: Some(command),
-        watchdog,
+        watchdog: watchdog.ok(),
+        started: SystemClock.now(),
+        next_look: Moment::ZERO,
         messages,
         to_run,
         terminal_wanted,
         child_changed,
         survived,
-        is_daemon: false,
         has_unreaped: false,
         exit_code: None,
         is_stopping: false,
@@ -172,51 +177,45 @@ pub(crate) async fn guard(args: GuardArgs) -> Result<(), CliError> {
         deadline_near_since: None,
         grace,
         margin: margin + tree.scan_time().min(margin),
+        tree,
     };
-    let reason = loop {
-        let reason = guard.wait().await;
-        if !matches!(reason, Reason::Exited) || guard.exit_code != Some(0) || args.leave_running {
-            break reason;
-        }
-        let daemon = match guard.wait_for_leftovers(&mut tree, command, &args, &owners).await {
-            AfterSuccess::Daemon(daemon) => daemon,
-            AfterSuccess::End(reason) => break reason,
-        };
-        guard.to_run.send(FromGuard::BecameDaemon(daemon.as_raw_pid()));
-        guard.command = Some(daemon);
-        guard.is_daemon = true;
-        guard.exit_code = None;
-        // It may have ended since.
-        guard.has_unreaped = true;
-    };
+    let mut reason = guard.wait().await;
 
     // If a signal has ended the command, the others may be in the middle of its work, and must not be left running.
     if let (Reason::Exited, Some(code)) = (&reason, guard.exit_code) {
         if args.leave_running {
-            guard.watchdog = None;
+            reason = Reason::Finished;
+        } else if code == 0 {
+            let linger = args.linger_ms.map(Duration::from_millis);
+            reason = guard.wait_for_leftovers(command, &pipe, linger, &owners).await;
         }
-        guard.to_run.send(FromGuard::Exited(code));
-        if args.leave_running {
+
+        if matches!(reason, Reason::Finished) {
+            guard.watchdog = None;
+            guard.to_run.send(FromGuard::Exited(code));
             guard.to_run.send(FromGuard::AllEnded);
             return Ok(());
         }
+        if matches!(reason, Reason::Exited) {
+            guard.to_run.send(FromGuard::Exited(code));
+        }
     }
-    if matches!(reason, Reason::Exited) && tree.is_alive() == Some(true) {
-        guard.to_run.send(FromGuard::LeftBehind(i32::try_from(tree.count()).unwrap_or(i32::MAX)));
+    if matches!(reason, Reason::Exited) && guard.tree.is_alive() == Some(true) {
+        guard.to_run.send(FromGuard::LeftBehind(i32::try_from(guard.tree.count()).unwrap_or(i32::MAX)));
     }
 
     // If the system can't list the processes, don't wait for the grace period after an ordinary exit.
     let skip_grace = matches!(reason, Reason::Exited | Reason::CutShort) && !can_scan;
     let grace = if skip_grace { Duration::ZERO } else { grace };
     let until = (SystemClock.now() + grace).min(guard.deadline - guard.margin);
-    terminate(&mut tree, until, || guard.postpone_kill()).await;
+    guard.terminate(until).await;
     if matches!(reason, Reason::RunIsGone) {
         terminal::restore(group, &owners);
     }
-    tree.kill(&owners);
+    guard.tree.kill(&owners);
     guard.watchdog = None;
     let all_gone = async {
-        while tree.kill_one_by_one() {
+        while guard.tree.kill_one_by_one() {
             sleep(EXIT_CHECK_INTERVAL).await;
         }
     };
@@ -226,19 +225,10 @@ pub(crate) async fn guard(args: GuardArgs) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Asks all processes to end, and waits until they have, or until this moment.
-async fn terminate(tree: &mut ProcessTree, until: Moment, mut postpone_kill: impl FnMut()) {
-    if tree.is_alive() != Some(false) {
-        tree.terminate();
-    }
-    while tree.is_alive() != Some(false) && SystemClock.now() < until {
-        postpone_kill();
-        sleep(until.since(SystemClock.now()).min(EXIT_CHECK_INTERVAL)).await;
-    }
-}
-
-/// Why the guard ends the processes of the command.
+/// Why the guard stops waiting.
 enum Reason {
+    /// The job is over, and other processes may go on. For any other reason, the guard ends them all.
+    Finished,
     /// The command has exited. It may have left processes behind.
     Exited,
     /// The command has succeeded, but the wait for its leftovers has not.
@@ -261,15 +251,17 @@ enum Event {
 struct Guard {
     /// `None` once it is reaped, because its id may then be reused.
     command: Option<Pid>,
+    tree: ProcessTree,
     watchdog: Option<Watchdog>,
+    started: Moment,
+    /// When to look for process groups that the watchdog lacks.
+    next_look: Moment,
     messages: Lines<BufReader<OwnedReadHalf>>,
     to_run: Sender,
     terminal_wanted: Signals,
     child_changed: Signals,
     /// The signals that are meant for the command.
     survived: Signals,
-    /// The command has become a daemon, which signals to the group don't reach.
-    is_daemon: bool,
     has_unreaped: bool,
     /// The code with which the command has exited by itself.
     exit_code: Option<i32>,
@@ -295,6 +287,31 @@ impl Guard {
         }
     }
 
+    /// Asks all processes to end, and waits until they have, or until this moment.
+    async fn terminate(&mut self, until: Moment) {
+        if self.tree.is_alive() != Some(false) {
+            self.tree.terminate();
+        }
+        while self.tree.is_alive() != Some(false) && SystemClock.now() < until {
+            self.postpone_kill();
+            sleep(until.since(SystemClock.now()).min(EXIT_CHECK_INTERVAL)).await;
+        }
+    }
+
+    /// Gives new process groups to the watchdog, if that is due. Returns the time until the next look.
+    fn look_for_groups(&mut self) -> Duration {
+        let Some(watchdog) = &mut self.watchdog else { return CLOCK_CHECK_INTERVAL };
+        let now = SystemClock.now();
+        if now >= self.next_look {
+            watchdog.cover(&self.tree.find_other_groups());
+
+            // Launchers make their groups right after the start.
+            let pause = (now.since(self.started) / 4).clamp(EXIT_CHECK_INTERVAL, CLOCK_CHECK_INTERVAL);
+            self.next_look = now + pause.max(self.tree.scan_time().min(CLOCK_CHECK_INTERVAL) * SCAN_SHARE);
+        }
+        self.next_look.since(now).max(FINAL_READ_TIME)
+    }
+
     /// Waits for one event, at most for this time. Returns the reason if the processes of the command have to end.
     async fn handle_next_event(&mut self, within: Duration) -> Option<Reason> {
         self.postpone_kill();
@@ -304,6 +321,8 @@ impl Guard {
             self.to_run.send(FromGuard::DeadlineNear);
             return Some(Reason::LeaseEnds);
         }
+
+        let within = within.min(self.look_for_groups());
         match self.next_event(within).await {
             Event::Message(Some(ToGuard::Deadline(deadline))) => {
                 if deadline > self.deadline {
@@ -313,10 +332,8 @@ impl Guard {
                 }
             }
             Event::Message(Some(ToGuard::EndCommand)) => return Some(Reason::LeaseEnds),
-            // The signal to the group has reached the command.
-            Event::Message(Some(ToGuard::SignalDaemon(_))) if !self.is_daemon => {}
-            Event::Message(Some(ToGuard::SignalDaemon(signal) | ToGuard::SignalCommand(signal))) => {
-                self.forward(Signal::from_named_raw(signal)?);
+            Event::Message(Some(ToGuard::SignalCommand(signal))) => {
+                self.forward(Signal::from_named_raw(signal)?)
             }
             Event::Message(None) => return Some(Reason::RunIsGone),
             Event::ChildChanged => {

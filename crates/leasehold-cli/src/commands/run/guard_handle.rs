@@ -84,27 +84,30 @@ impl GuardHandle {
         let parent_group = rustix::process::getppid().and_then(ProcessGroup::of);
         let terminal_owners =
             [ProcessGroup::own(), parent_group].map(|group| group.map_or(0, ProcessGroup::raw_id));
-        let mut process = tokio::process::Command::from(this_program())
-            .arg(guard::COMMAND)
-            .args(["--grace-ms", &grace.as_millis().to_string()])
-            .args(["--margin-ms", &margin.as_millis().to_string()])
-            .args(["--linger-ms", &u64::try_from(args.linger.as_millis()).unwrap_or(u64::MAX).to_string()])
-            .args(args.leave_running.then_some("--leave-running"))
-            .args(args.watchdog.then_some("--needs-watchdog"))
-            .args(takes_terminal.then_some("--take-terminal"))
-            .args(["--terminal-owners", &terminal_owners.map(|id| id.to_string()).join(","), "--"])
-            .args(&args.command)
-            .env("LEASEHOLD_NAME", lease.name().as_str())
-            .env("LEASEHOLD_NAMES", lines(&lease.names()))
-            .env("LEASEHOLD_SUBTREES", lines(&lease.subtrees()))
-            .envs(variables)
-            .env("LEASEHOLD_TOKEN", lease.token().to_string())
-            .env("LEASEHOLD_LEASE_ID", lease.id().reveal())
-            .process_group(0)
-            .stdin(Stdio::from(OwnedFd::from(guard_socket)))
-            .stdout(Stdio::null())
-            .spawn()
-            .map_err(|error| guard_error(&error))?;
+        let mut process =
+            tokio::process::Command::from(this_program())
+                .arg(guard::COMMAND)
+                .args(["--grace-ms", &grace.as_millis().to_string()])
+                .args(["--margin-ms", &margin.as_millis().to_string()])
+                .args(args.linger.map(|span| {
+                    format!("--linger-ms={}", u64::try_from(span.as_millis()).unwrap_or(u64::MAX))
+                }))
+                .args(args.leave_running.then_some("--leave-running"))
+                .args(args.watchdog.then_some("--needs-watchdog"))
+                .args(takes_terminal.then_some("--take-terminal"))
+                .args(["--terminal-owners", &terminal_owners.map(|id| id.to_string()).join(","), "--"])
+                .args(&args.command)
+                .env("LEASEHOLD_NAME", lease.name().as_str())
+                .env("LEASEHOLD_NAMES", lines(&lease.names()))
+                .env("LEASEHOLD_SUBTREES", lines(&lease.subtrees()))
+                .envs(variables)
+                .env("LEASEHOLD_TOKEN", lease.token().to_string())
+                .env("LEASEHOLD_LEASE_ID", lease.id().reveal())
+                .process_group(0)
+                .stdin(Stdio::from(OwnedFd::from(guard_socket)))
+                .stdout(Stdio::null())
+                .spawn()
+                .map_err(|error| guard_error(&error))?;
         let Some(group) = process.id().and_then(ProcessGroup::led_by) else {
             let _ = process.start_kill();
             return Err(guard_error(&io::ErrorKind::BrokenPipe.into()));
@@ -224,11 +227,6 @@ impl GuardHandle {
 
     pub(super) fn signal(&self, signal: Signal) {
         self.group.signal(signal);
-    }
-
-    /// A daemon has left the group, so the guard passes the signal on.
-    pub(super) fn signal_daemon(&mut self, signal: Signal) {
-        self.to_guard.send_now_or_never(ToGuard::SignalDaemon(signal.as_raw()));
     }
 
     /// Only the guard can tell that the process id of the command has not been reused, so it passes the signal on.

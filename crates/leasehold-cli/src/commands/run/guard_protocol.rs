@@ -35,9 +35,7 @@ pub(super) enum ToGuard {
     Deadline(Moment),
     /// End the command now.
     EndCommand,
-    /// Send this signal to the daemon that the command has become, if it has.
-    SignalDaemon(i32),
-    /// Send this signal to the command alone, or to the daemon that it has become.
+    /// Send this signal to the command alone.
     SignalCommand(i32),
 }
 
@@ -70,15 +68,15 @@ pub(super) enum FromGuard {
     Received(i32),
     /// The deadline is near, and the guard begins to end the command.
     DeadlineNear,
-    /// The command has exited, and goes on as a daemon with this process id.
-    BecameDaemon(i32),
+    /// The job is over, and these processes go on without the lease.
+    LetGo(String),
     /// The command has succeeded, and the guard waits for these processes.
     Lingering(String),
     /// The guard has stopped waiting for these processes, and ends them.
     CutShort(String),
     /// The command has exited, but this number of its processes hasn't. The guard ends them.
     LeftBehind(i32),
-    /// No process of the command is left, except those that `--leave-running` permits.
+    /// No process of the command is left, except those that the guard lets go.
     AllEnded,
 }
 
@@ -87,7 +85,6 @@ impl fmt::Display for ToGuard {
         match self {
             Self::Deadline(deadline) => write!(f, "deadline {}", deadline.as_nanos()),
             Self::EndCommand => f.write_str("end-command"),
-            Self::SignalDaemon(signal) => write!(f, "signal-daemon {signal}"),
             Self::SignalCommand(signal) => write!(f, "signal-command {signal}"),
         }
     }
@@ -99,7 +96,6 @@ impl FromStr for ToGuard {
     fn from_str(line: &str) -> Result<Self, ()> {
         match line.split_once(' ') {
             None if line == "end-command" => Ok(Self::EndCommand),
-            Some(("signal-daemon", signal)) => signal.parse().map(Self::SignalDaemon).map_err(drop),
             Some(("signal-command", signal)) => signal.parse().map(Self::SignalCommand).map_err(drop),
             Some(("deadline", nanos)) => {
                 nanos.parse().map(|nanos| Self::Deadline(Moment::from_nanos(nanos))).map_err(drop)
@@ -125,7 +121,7 @@ impl fmt::Display for FromGuard {
             Self::Killed(signal) => write!(f, "killed {signal}"),
             Self::Received(signal) => write!(f, "received {signal}"),
             Self::DeadlineNear => f.write_str("deadline-near"),
-            Self::BecameDaemon(pid) => write!(f, "became-daemon {pid}"),
+            Self::LetGo(processes) => write!(f, "let-go {processes}"),
             Self::Lingering(processes) => write!(f, "lingering {processes}"),
             Self::CutShort(processes) => write!(f, "cut-short {processes}"),
             Self::LeftBehind(count) => write!(f, "left-behind {count}"),
@@ -154,7 +150,7 @@ impl FromStr for FromGuard {
             "killed" => Self::Killed(number()?),
             "received" => Self::Received(number()?),
             "deadline-near" => Self::DeadlineNear,
-            "became-daemon" => Self::BecameDaemon(number()?),
+            "let-go" => Self::LetGo(value.to_owned()),
             "lingering" => Self::Lingering(value.to_owned()),
             "cut-short" => Self::CutShort(value.to_owned()),
             "left-behind" => Self::LeftBehind(number()?),
@@ -257,12 +253,9 @@ mod tests {
 
     #[test]
     fn every_message_is_parsed_as_it_was_sent() {
-        for message in [
-            ToGuard::Deadline(Moment::from_nanos(u64::MAX)),
-            ToGuard::EndCommand,
-            ToGuard::SignalDaemon(15),
-            ToGuard::SignalCommand(1),
-        ] {
+        for message in
+            [ToGuard::Deadline(Moment::from_nanos(u64::MAX)), ToGuard::EndCommand, ToGuard::SignalCommand(1)]
+        {
             assert_eq!(message.to_string().parse(), Ok(message));
         }
         for message in [
@@ -273,6 +266,7 @@ mod tests {
             FromGuard::HasDeadline(Moment::from_nanos(u64::MAX)),
             FromGuard::Lingering(r#""a b" (7)"#.to_owned()),
             FromGuard::CutShort(r#""gzip" (7), "tee" (8)"#.to_owned()),
+            FromGuard::LetGo(r#""ssh" (7)"#.to_owned()),
             FromGuard::TooLate,
             FromGuard::WantsTerminal,
             FromGuard::StopRequested,

@@ -1,6 +1,6 @@
 //! `run`: runs a command while holding a lease, like `flock` for a cluster.
 //!
-//! The command and all its descendants must be gone before anyone else gets the lease. Two processes ensure this: `run`
+//! The command's job must be over before anyone else gets the lease. Two processes ensure this: `run`
 //! itself, and a [guard](guard) that ends the command if `run` can't.
 //!
 //! | event | what ends the command | how |
@@ -12,12 +12,12 @@
 //! | the lease has expired already | `run` | SIGKILL |
 //! | the guard is killed, or stopped until the deadline is near | `run` | SIGKILL |
 //! | `run` and the guard are stopped together | on Linux, the kernel | SIGKILL to the command and its process groups |
-//! | the command exits and leaves processes behind | the guard | after a success a wait; SIGTERM, then SIGKILL |
+//! | the command fails and leaves processes behind | the guard | SIGTERM, then SIGKILL |
 //!
-//! A command that becomes a daemon has not ended: the lease is kept, and the guard goes on with the daemon. With
+//! After a success, the guard waits for the rest of the job, and kills nothing (`guard/leftovers.rs`). With
 //! `--leave-running`, the processes that an exited command leaves behind don't count as a part of it.
 //!
-//! `run` releases the lease only when no process of the command is left. If a process can't be killed, `run` keeps the
+//! `run` releases the lease only when no process of the job is left. If a process can't be killed, `run` keeps the
 //! lease until it has ended.
 //!
 //! A process of another user can't be killed, also not when the lease is lost. So `run` refuses commands such as `sudo`,
@@ -38,7 +38,7 @@
 //! | `exit.rs` | ends `run` with an exit code, or by a signal |
 //! | `reporter.rs` | reports on standard error |
 //! | `guard.rs`, `launch.rs` | the guard process, and how it starts the command |
-//! | `guard/leftovers.rs` | waits for the processes that a successful command leaves behind |
+//! | `guard/leftovers.rs`, `job_pipe.rs` | waits for the processes that a successful command leaves behind |
 //! | `watchdog.rs` | kills the command if the guard is frozen |
 //! | `guard_handle.rs`, `guard_protocol.rs` | the guard as `run` sees it, and their messages |
 //! | `process_tree.rs`, `process_group.rs`, `terminal.rs` | the command's processes, and the terminal that they may need |
@@ -48,6 +48,7 @@ mod exit;
 pub(crate) mod guard;
 mod guard_handle;
 mod guard_protocol;
+mod job_pipe;
 mod launch;
 mod nesting;
 mod process_group;

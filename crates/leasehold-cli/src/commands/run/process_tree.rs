@@ -44,11 +44,9 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    ffi::OsStr,
     fs::{self, File},
     io::Read as _,
-    os::unix::ffi::OsStrExt as _,
-    path::PathBuf,
+    path::{Path, PathBuf},
     time::Duration,
 };
 
@@ -60,14 +58,12 @@ use rustix::{
     },
 };
 
-use super::process_group::ProcessGroup;
+use super::{job_pipe::JobPipe, process_group::ProcessGroup};
 use crate::commands::local_server;
 
 /// Killing ends after this many scans without a new process. One is not enough: a scan can miss a process that forks
 /// and exits all the time.
 const SCANS_WITHOUT_NEW_PROCESS: u32 = 2;
-/// Linux keeps this much of a process's name.
-const PROCESS_NAME_BYTES_MAX: usize = 15;
 /// The part of `/proc/<pid>/stat` that is used is shorter than this.
 const STAT_BYTES_MAX: usize = 1024;
 
@@ -116,8 +112,6 @@ struct Process {
     group: i32,
     /// Also true for the server of `--local`, which is neither killed nor waited for.
     is_dead: bool,
-    /// It runs, or waits for the processor or a disk.
-    is_busy: bool,
     start_time: u64,
 }
 
@@ -137,7 +131,6 @@ impl Process {
             group: field(2)?.parse().ok()?,
             is_dead: matches!(field(0)?, "Z" | "X") && threads <= 1
                 || name == local_server::PROCESS_NAME.as_bytes(),
-            is_busy: matches!(field(0)?, "R" | "D"),
             start_time: field(19)?.parse().ok()?,
         })
     }
@@ -159,9 +152,17 @@ impl ProcFs {
         Process::parse(stat.get(..count)?)
     }
 
-    fn name(&self, pid: Pid) -> Option<Vec<u8>> {
-        let name = fs::read(self.0.join(format!("{}/comm", pid.as_raw_pid()))).ok()?;
-        Some(name.trim_ascii_end().to_vec())
+    /// The name and the id of a process, for a message.
+    fn describe(&self, pid: Pid) -> String {
+        let pid = pid.as_raw_pid();
+        let name = fs::read(self.0.join(format!("{pid}/comm"))).unwrap_or_else(|_| b"?".to_vec());
+        format!("{:?} ({pid})", String::from_utf8_lossy(name.trim_ascii_end()))
+    }
+
+    /// Whether the process has this file open, or hides its files.
+    fn may_have_open(&self, pid: Pid, target: &Path) -> bool {
+        let Ok(files) = fs::read_dir(self.0.join(format!("{}/fd", pid.as_raw_pid()))) else { return true };
+        files.flatten().any(|file| fs::read_link(file.path()).is_ok_and(|found| found == target))
     }
 
     /// A process that is listed as a child, and whether it is dead. `None` if it is gone.
@@ -297,54 +298,63 @@ impl ProcessTree {
         if self.alive.iter().any(|id| id.is_alive()) { Some(true) } else { self.scan() }
     }
 
-    /// Whether a known process runs, or waits for the processor or a disk.
-    pub(super) fn is_busy(&self) -> bool {
-        let Some(proc_fs) = ProcFs::mounted() else { return false };
-        self.alive.iter().any(|id| proc_fs.read(id.pid).is_some_and(|process| process.is_busy))
+    fn known(&self) -> impl Iterator<Item = Pid> {
+        self.alive.iter().filter_map(|id| Pid::from_raw(id.pid))
     }
 
-    /// The process as which this program goes on after it has become a daemon: it has the same name and a session of its
-    /// own, and its parent has exited.
-    pub(super) fn find_daemon(&mut self, program: &OsStr) -> Option<Pid> {
+    /// Finds what the watchdog must kill beside the command's first group: process groups as negative numbers, and single processes.
+    pub(super) fn find_other_groups(&mut self) -> BTreeSet<i32> {
         self.scan();
-        let name = program.as_bytes();
-        let name = name.get(..PROCESS_NAME_BYTES_MAX).unwrap_or(name);
-        let proc_fs = ProcFs::mounted()?;
-        let is_daemon = |pid: &Pid| {
-            proc_fs.read(pid.as_raw_pid()).is_some_and(|process| process.parent == getpid().as_raw_pid())
-                && session(*pid) != session(getpid())
-                && proc_fs.name(*pid).is_some_and(|own| own == name)
+        let known: BTreeSet<i32> = self.pids().into_iter().collect();
+        let owner = |pid: Pid| {
+            let group = ProcessGroup::of(pid).filter(|group| *group != self.group)?;
+
+            // In the session of `run`, a process can join a group of strangers.
+            let is_ours = known.contains(&group.raw_id()) || session(pid)? != session(getpid())?;
+            Some(if is_ours { -group.raw_id() } else { pid.as_raw_pid() })
         };
-        self.alive.iter().filter_map(|id| Pid::from_raw(id.pid)).find(is_daemon)
+        self.known().filter_map(owner).collect()
     }
 
-    /// Names the live processes in the session in which the command has started, or which it has made.
+    /// Names the live processes that have the pipe, or are in the session in which the command has started, or which it has made.
     ///
     /// A system that can't list processes still tells whether the group has other members, while this process is in one
     /// of the other groups.
-    pub(super) fn describe_session(&mut self, command: Pid, other_groups: &[ProcessGroup]) -> Vec<String> {
+    pub(super) fn describe_job(
+        &mut self,
+        command: Pid,
+        pipe: &JobPipe,
+        other_groups: &[ProcessGroup],
+    ) -> Vec<String> {
         let Some(proc_fs) = ProcFs::mounted() else {
             let has_members = other_groups.iter().any(move_to) && self.group.exists();
             move_to(&self.group);
-            return Vec::from_iter(
-                has_members.then(|| format!("processes of the group {}", self.group.raw_id())),
-            );
+            if has_members {
+                return vec![format!("processes of the group {}", self.group.raw_id())];
+            }
+            return Vec::from_iter(pipe.is_open().then(|| "processes with its pipe".to_owned()));
         };
 
         let sessions = [session(getpid()), Some(nix::unistd::Pid::from_raw(command.as_raw_pid()))];
-        let describe = |id: &ProcessId| {
-            let pid = Pid::from_raw(id.pid).filter(|&pid| sessions.contains(&session(pid)))?;
-            let name = proc_fs.name(pid).unwrap_or_else(|| b"?".to_vec());
-            Some(format!("{:?} ({})", String::from_utf8_lossy(&name), id.pid))
-        };
         for _ in 0..SCANS_WITHOUT_NEW_PROCESS {
             self.scan();
-            let found: Vec<String> = self.alive.iter().filter_map(describe).collect();
+            let target = if pipe.is_open() { pipe.link_target() } else { None };
+            let has_pipe = |pid| target.as_ref().is_some_and(|target| proc_fs.may_have_open(pid, target));
+            let job = self.known().filter(|&pid| sessions.contains(&session(pid)) || has_pipe(pid));
+            let found: Vec<String> = job.map(|pid| proc_fs.describe(pid)).collect();
             if !found.is_empty() {
                 return found;
             }
         }
-        Vec::new()
+
+        // The pipe decides, also if the scans have missed the process that has it.
+        if pipe.is_open() { self.describe_all() } else { Vec::new() }
+    }
+
+    /// Names the processes that were alive at the last scan.
+    pub(super) fn describe_all(&self) -> Vec<String> {
+        let Some(proc_fs) = ProcFs::mounted() else { return Vec::new() };
+        self.known().map(|pid| proc_fs.describe(pid)).collect()
     }
 
     /// The number of known processes that are alive.

@@ -44,7 +44,7 @@ pub(super) struct Outcome {
     pub(super) typed: Vec<Signal>,
 }
 
-/// Runs the command while the lease is held. When this returns, all processes of the command are gone, except for the
+/// Runs the command while the lease is held. When this returns, all processes of its job are gone, except for the
 /// survivors in the outcome.
 pub(super) async fn supervise(
     client: &Client,
@@ -81,7 +81,6 @@ pub(super) async fn supervise(
         lease,
         reporter,
         signal_target: args.forward_signals,
-        needs_watchdog: args.watchdog,
         linger: args.linger,
         cut_short: None,
         terminal,
@@ -143,8 +142,7 @@ struct Supervisor<'a> {
     lease: &'a Lease,
     reporter: &'a Reporter,
     signal_target: SignalTarget,
-    needs_watchdog: bool,
-    linger: Duration,
+    linger: Option<Duration>,
     /// The processes that the command's success has left behind, if they were ended before they had finished.
     cut_short: Option<String>,
     terminal: Option<Terminal>,
@@ -234,26 +232,20 @@ impl Supervisor<'_> {
                 self.is_signalled = true;
                 self.exit_code = Some(signal_exit_code(signal));
             }
-            FromGuard::BecameDaemon(pid) => {
-                // A daemon has left the session, so Ctrl-C reaches it only through `run`.
-                self.lends_unasked = false;
-                self.take_terminal_back();
+            FromGuard::Lingering(processes) => {
+                let limit = self.linger.map_or_default(|span| format!(" for up to {span:?}"));
                 self.reporter.note(&format!(
-                    "the command has become a daemon, process {pid}; the lease is kept until it ends"
+                    "the command has exited, and has left {processes} running; `run` keeps the lease and waits{limit}; if they don't need the lease, add --leave-running; to limit the wait, give --linger"
                 ));
-                if self.needs_watchdog {
-                    self.reporter.note("the watchdog's kill doesn't reach a daemon; start it in the foreground");
-                }
             }
-            FromGuard::Lingering(processes) => self.reporter.note(&format!(
-                "the command has exited, and has left {processes} running; `run` keeps the lease and waits for up to {:?}; if they don't need the lease, add --leave-running",
-                self.linger
+            FromGuard::LetGo(processes) => self.reporter.note(&format!(
+                "the job has ended, and has left {processes} running without the lease"
             )),
             FromGuard::CutShort(processes) => self.cut_short = Some(processes),
             // After a signal, the other processes may just be a little slower.
             FromGuard::LeftBehind(_) if self.is_signalled || self.is_lost => {}
             FromGuard::LeftBehind(count) => self.reporter.note(&format!(
-                "the command has exited and left {count} of its processes running; they are ended, because the lease is released now; if one is a daemon, start it in the foreground; if one doesn't need the lease, add --leave-running"
+                "the command has exited and left {count} of its processes running; they are ended, because the lease is released now; if one doesn't need the lease, add --leave-running"
             )),
             FromGuard::Received(signal) if self.terminal.as_ref().is_some_and(Terminal::is_lent) => {
                 self.is_signalled = true;
@@ -327,10 +319,7 @@ impl Supervisor<'_> {
         }
 
         match self.signal_target {
-            SignalTarget::Group => {
-                self.guard.signal(signal);
-                self.guard.signal_daemon(signal);
-            }
+            SignalTarget::Group => self.guard.signal(signal),
             SignalTarget::Command => self.guard.signal_command(signal),
         }
     }
@@ -375,9 +364,9 @@ impl Supervisor<'_> {
         }
         if let Some(processes) = &self.cut_short {
             let what = format!("the command had left {processes} running, and `run` has ended them");
-            if self.exit_code.is_none() {
+            if let (None, Some(linger)) = (self.exit_code, self.linger) {
                 return Err(CliError::new(what)
-                    .because(format!("they had not finished {:?} after the command", self.linger))
+                    .because(format!("they had not finished {linger:?} after the command"))
                     .help("let the command wait for them, or give a longer --linger; if they do no work that counts, give --linger 0"));
             }
             self.reporter.note(&what);

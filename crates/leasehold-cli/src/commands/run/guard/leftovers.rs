@@ -1,26 +1,29 @@
 //! What the guard does between the command's success and the end of its other processes.
 //!
-//! In `dump > >(gzip > file)`, the shell exits before gzip has written the file. Ending gzip would cut the backup short.
-//! So the guard waits for the *leftovers*: the processes that are still in the command's session. It can't wait for
-//! ever, because `tail -f &` never ends. After `--linger`, it ends them, and `run` fails.
+//! In `dump > >(gzip > file)`, the shell exits before gzip has written the file. Ending gzip would cut the backup short,
+//! and so would returning at once, if a container ends with `run`. But waiting for all descendants would hang behind
+//! `gpg -c`, which leaves its agent.
+//!
+//! So the command inherits a pipe, as it inherits the lock of `flock`. **The job lasts while a descendant has that pipe,
+//! or is in the command's session.** The guard waits for these *leftovers*, and lets all other processes go.
+//!
+//! | left behind | has the pipe | is in the session |
+//! | --- | --- | --- |
+//! | `> >(gzip)` | yes | yes |
+//! | a child from Python's `Popen` | no | yes |
+//! | a shell's child behind `su -c`; most daemons | yes | no |
+//! | the master of ssh, gpg-agent | no | no |
 //!
 //! `run` learns of the success only after this wait. So nothing that interrupts the wait can look like a success.
-//!
-//! A process in another session has detached itself on purpose. If it has the command's name, the command has become a
-//! daemon, and the guard goes on with it. Otherwise the guard ends it with the lease.
 
-use std::{path::Path, time::Duration};
+use std::time::Duration;
 
 use leasehold::time::{Clock as _, SystemClock};
 use rustix::process::{Pid, Signal};
 
-use super::{EXIT_CHECK_INTERVAL, FromGuard, Guard, ProcessGroup, ProcessTree, Reason};
-use crate::{args::GuardArgs, commands::run::exit::ENDING_SIGNALS};
+use super::{EXIT_CHECK_INTERVAL, FromGuard, Guard, ProcessGroup, Reason};
+use crate::commands::run::{exit::ENDING_SIGNALS, job_pipe::JobPipe};
 
-/// A daemon leaves the session of the command at most this long after the command has exited.
-const DAEMON_START_TIME: Duration = Duration::from_millis(200);
-/// The same while a process is busy: on a loaded machine, it may not have come that far.
-const BUSY_DAEMON_START_TIME: Duration = Duration::from_secs(2);
 /// A shorter wait isn't worth a message, for which cron would send a mail.
 const QUIET_TIME: Duration = Duration::from_secs(1);
 /// How often to look for leftovers after that time. The end of the last one also wakes the guard.
@@ -28,65 +31,55 @@ const LEFTOVER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// A message names at most this many processes.
 const LISTED_MAX: usize = 8;
 
-/// How the wait after a success has ended.
-pub(super) enum AfterSuccess {
-    Daemon(Pid),
-    End(Reason),
-}
-
 impl Guard {
-    /// Waits for the leftovers of the command, which has started as process `first`, or until it has become a daemon.
+    /// Waits for the leftovers of the command, which has started as process `first`. `linger` limits the wait.
     pub(super) async fn wait_for_leftovers(
         &mut self,
-        tree: &mut ProcessTree,
         first: Pid,
-        args: &GuardArgs,
+        pipe: &JobPipe,
+        linger: Option<Duration>,
         owners: &[ProcessGroup],
-    ) -> AfterSuccess {
-        let program = args.command.first().and_then(|program| Path::new(program).file_name());
+    ) -> Reason {
         let exited = SystemClock.now();
         let mut is_reported = false;
         let mut leftovers = Vec::new();
 
         // A service that is being stopped must not keep its successor waiting.
-        let linger = Duration::from_millis(args.linger_ms);
-        let limit = if self.is_stopping { linger.min(self.grace) } else { linger };
+        let limit = linger.unwrap_or(Duration::MAX);
+        let limit = if self.is_stopping { limit.min(self.grace) } else { limit };
 
         loop {
-            // Before the search, so that it finds a process that has fallen asleep as a daemon.
-            let waited = SystemClock.now().since(exited);
-            let daemon_start_time = if tree.is_busy() { BUSY_DAEMON_START_TIME } else { DAEMON_START_TIME };
-            if let Some(daemon) = program.and_then(|program| tree.find_daemon(program)) {
-                return AfterSuccess::Daemon(daemon);
-            }
-
-            let earlier = std::mem::take(&mut leftovers);
-            if !linger.is_zero() {
-                leftovers = tree.describe_session(first, owners);
+            let earlier = std::mem::replace(&mut leftovers, self.tree.describe_job(first, pipe, owners));
+            if linger == Some(Duration::ZERO) && !leftovers.is_empty() {
+                return Reason::Exited;
             }
 
             // The signal has gone to the leftovers, too, so their end proves nothing. Read it after the scan: a signal
             // to the group has reached the guard before it has ended any of them.
-            if let Some(signal) = self.interruption().filter(|_| !linger.is_zero()) {
+            if let Some(signal) = self.interruption() {
                 return self
                     .cut_short(if leftovers.is_empty() { &earlier } else { &leftovers }, Some(signal));
             }
 
-            let is_daemon_possible = waited < daemon_start_time && tree.is_alive() == Some(true);
-            if !is_daemon_possible && leftovers.is_empty() {
-                return AfterSuccess::End(Reason::Exited);
+            if leftovers.is_empty() {
+                for others in self.tree.describe_all().chunks(LISTED_MAX) {
+                    self.to_run.send(FromGuard::LetGo(list(others)));
+                }
+                return Reason::Finished;
             }
-            if !is_daemon_possible && waited >= limit {
+
+            let waited = SystemClock.now().since(exited);
+            if waited >= limit {
                 return self.cut_short(&leftovers, self.is_stopping.then_some(Signal::TERM));
             }
-            if waited >= QUIET_TIME && !leftovers.is_empty() && !is_reported {
+            if waited >= QUIET_TIME && !is_reported {
                 is_reported = true;
                 self.to_run.send(FromGuard::Lingering(list(&leftovers)));
             }
 
             let interval = if waited < QUIET_TIME { EXIT_CHECK_INTERVAL } else { LEFTOVER_CHECK_INTERVAL };
             if let Some(reason) = self.handle_next_event(interval).await {
-                return AfterSuccess::End(reason);
+                return reason;
             }
         }
     }
@@ -98,7 +91,7 @@ impl Guard {
     }
 
     /// Gives the leftovers up. With a signal, the command counts as ended by it.
-    fn cut_short(&mut self, leftovers: &[String], signal: Option<Signal>) -> AfterSuccess {
+    fn cut_short(&mut self, leftovers: &[String], signal: Option<Signal>) -> Reason {
         if !leftovers.is_empty() {
             self.to_run.send(FromGuard::CutShort(list(leftovers)));
         }
@@ -107,7 +100,7 @@ impl Guard {
             self.report_keyboard_signals();
             self.to_run.send(FromGuard::Killed(signal.as_raw()));
         }
-        AfterSuccess::End(Reason::CutShort)
+        Reason::CutShort
     }
 }
 

@@ -10,13 +10,14 @@ use std::{
         Mutex,
         atomic::{AtomicBool, Ordering},
     },
+    time::Duration,
 };
 
-use super::{renewer::Renewer, requester::Requester};
+use super::{LeaseContext, renewer::Renewer};
 use crate::{
-    runtime::{injected_bug::injected, lock},
-    types::{LeaseId, Moment},
-    will::{Entry, Slot},
+    runtime::{self, injected_bug::injected, lock},
+    types::{LeaseId, Moment, text},
+    will::{Entry, FOLDER_VARIABLE, Slot},
 };
 
 /// The least number of additions between two sweeps.
@@ -40,21 +41,31 @@ struct UsedSlot {
 }
 
 impl WillSlots {
-    /// Lets a lease id end with this process. Call this before its acquire is sent, and after the renewer has the request.
-    pub(super) fn add(&self, id: LeaseId, renewer: &Renewer, requester: &dyn Requester) {
+    /// Writes a lease id into the will. Call this before its acquire is sent. `None` after a failure, or if the disk takes longer than
+    /// `within`. Cancel-safe.
+    pub(super) async fn write(&self, entry: Entry, within: Duration, context: &LeaseContext) -> Option<Slot> {
         static HAS_WARNED: AtomicBool = AtomicBool::new(false);
 
-        self.sweep(renewer, requester.clock().now());
-        injected!(WillNamesNode => crate::will::simulated::note_node(id, requester.node_id()));
-        match Slot::write(Entry { cluster: requester.cluster_id(), lease: id }) {
-            Ok(slot) => {
-                drop(lock(&self.0).slots.insert(id, UsedSlot { _slot: slot, keep_until: Moment::ZERO }))
-            }
-            Err(cause) if HAS_WARNED.swap(true, Ordering::Relaxed) => {
-                tracing::debug!(%id, %cause, "a lease won't end with this process");
-            }
-            Err(cause) => tracing::warn!("if this process ends, its leases last for their ttl: {cause}"),
+        self.sweep(&context.renewer, context.requester.clock().now());
+        injected!(WillNamesNode => crate::will::simulated::note_node(entry.lease, context.requester.node_id()));
+        let cause = match runtime::timeout(within, Slot::write(entry)).await {
+            Ok(Ok(slot)) => return Some(slot),
+            Ok(Err(cause)) => cause,
+            Err(runtime::TimedOut) => text!["the disk has not written a will within {within:.1?}"]
+                .help(format!("name a folder on a tmpfs in {FOLDER_VARIABLE}")),
+        };
+
+        if HAS_WARNED.swap(true, Ordering::Relaxed) {
+            tracing::debug!(id = %entry.lease, %cause, "a lease won't end with this process");
+        } else {
+            tracing::warn!("if this process ends, its leases last for their ttl: {cause}");
         }
+        None
+    }
+
+    /// Keeps the slot for as long as the renewer knows the id, which it must by now.
+    pub(super) fn keep(&self, id: LeaseId, slot: Slot) {
+        lock(&self.0).slots.insert(id, UsedSlot { _slot: slot, keep_until: Moment::ZERO });
     }
 
     /// Keeps the entry of a lease that is left to expire, if it has one.

@@ -78,16 +78,16 @@ pub(crate) enum Slot {
 }
 
 impl Slot {
-    /// Adds an entry to the will of this process, which is created if necessary. Nothing is synced.
+    /// Adds an entry to the will of this process, which is created if necessary. Nothing is synced. Cancel-safe.
     ///
     /// # Errors
     /// Why the lease won't end with this process, and the remedy.
-    pub(crate) fn write(entry: Entry) -> Result<Self, Diagnostic> {
+    pub(crate) async fn write(entry: Entry) -> Result<Self, Diagnostic> {
         #[cfg(feature = "chaos")]
         if let Some(folder) = simulated::Folder::current() {
             return Ok(Self::Simulated { _slot: folder.write(entry) });
         }
-        Ok(Self::System { _slot: system::Slot::write(entry)? })
+        Ok(Self::System { _slot: system::Slot::write(entry).await? })
     }
 }
 

@@ -8,7 +8,7 @@ use crate::types::{ClusterId, Diagnostic, text};
 pub(crate) enum Slot {}
 
 impl Slot {
-    pub(super) fn write(_: Entry) -> Result<Self, Diagnostic> {
+    pub(super) async fn write(_: Entry) -> Result<Self, Diagnostic> {
         Err(text!["only Linux can prove that a process has ended"].help("choose a short ttl"))
     }
 }

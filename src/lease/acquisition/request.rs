@@ -18,9 +18,10 @@ use crate::{
         requester::Answer,
     },
     rpc::{BatchedRequest, RequestError, Response},
-    runtime::{self, lock},
+    runtime::{self, BoxFuture, lock},
     state_machine::{Acquire, Outcome, Owner},
     types::{LeaseId, Moment, floor_ms, limits::ACQUIRES_IN_FLIGHT_MAX},
+    will::{Entry, Slot},
 };
 
 /// Why an acquire was not sent in time, after agents have refused others.
@@ -48,7 +49,8 @@ enum Progress {
     /// There is no attempt, or its caller has given up.
     #[default]
     None,
-    Waiting,
+    /// It has a lease id already, if that is in the will.
+    Waiting(Option<(LeaseId, Option<Slot>)>),
     /// It was sent after this reading of the clock.
     Sent(Moment, CancelOnDrop),
 }
@@ -74,7 +76,18 @@ impl Acquisition {
         std::mem::take(&mut lock(&self.requests.progress))
     }
 
-    /// Draws a lease id, unless the caller has given up. `seen` was read before, so the id can't have ended at that index or earlier.
+    fn draw_id(&self) -> LeaseId {
+        let is_retry = self.requests.was_too_old.load(Ordering::Acquire);
+        LeaseId::of_attempt(runtime::random_u128(), is_retry).marked(self.holder.is_guard)
+    }
+
+    /// A will that comes too late costs only a ttl. So a stalled disk gets no more than that, and leaves time for the answer.
+    fn write_will(&self, entry: Entry) -> BoxFuture<'_, Option<Slot>> {
+        let within = self.left_of(self.limit.answer).map_or(self.ttl, |left| self.ttl.min(left / 2));
+        Box::pin(self.context.renewer.will_slots.write(entry, within, &self.context))
+    }
+
+    /// Uses a new lease id, unless the caller has given up. `seen` was read before, so the id can't have ended at that index or earlier.
     /// The request must be sent after `now`.
     pub(in crate::lease) fn begin_request(
         self: &Arc<Self>,
@@ -83,20 +96,16 @@ impl Acquisition {
         now: Moment,
     ) -> Option<Acquire> {
         let mut progress = lock(&self.requests.progress);
-        let Progress::Waiting = *progress else { return None };
-        let is_retry = self.requests.was_too_old.load(Ordering::Acquire);
-        let lease_id = LeaseId::of_attempt(runtime::random_u128(), is_retry).marked(self.holder.is_guard);
+        let Progress::Waiting(in_will) = &mut *progress else { return None };
+        let (lease_id, slot) = in_will.take().unwrap_or_else(|| (self.draw_id(), None));
         #[cfg(feature = "chaos")]
         runtime::program_event::emit(|| {
             runtime::program_event::ProgramEvent::Requested(lease_id, owner.node)
         });
         self.requests.has_requested.store(true, Ordering::Release);
         *progress = Progress::Sent(now, CancelOnDrop::new(self, lease_id, owner.node));
-
-        // Before the request is sent, so that the process can't end with a lease that its will lacks.
-        if self.holder.ends_with_process {
-            let renewer = &self.context.renewer;
-            renewer.will_slots.add(lease_id, renewer, &*self.context.requester);
+        if let Some(slot) = slot {
+            self.context.renewer.will_slots.keep(lease_id, slot);
         }
 
         Some(Acquire {
@@ -123,10 +132,20 @@ impl Acquisition {
     /// Requests the lease with a new id, until there is an answer. `None` if the agent is overloaded, or if another cluster has
     /// replaced the one to which the lease id and its index belong.
     pub(super) async fn request_lease(self: &Arc<Self>) -> Result<Option<AcquireReply>, AcquireError> {
+        // Before the request is sent, so that the process can't end with a lease that its will lacks.
+        let will = self
+            .holder
+            .ends_with_process
+            .then(|| Entry { cluster: self.context.requester.cluster_id(), lease: self.draw_id() });
+        let in_will = match will {
+            Some(entry) => Some((entry.lease, self.write_will(entry).await)),
+            None => None,
+        };
+
         let timeout = self.left_up_to(self.limit.answer, NO_TIMEOUT)?;
         // The attempt ends when the caller's future is dropped. That cancels its lease id, if it has one.
         let _end = DropGuard::new(self, |acquisition| drop(acquisition.take_progress()));
-        *lock(&self.requests.progress) = Progress::Waiting;
+        *lock(&self.requests.progress) = Progress::Waiting(in_will);
         let (reply, has_to_wait) = self.context.queue.push(Command::Acquire(self.clone()), timeout);
         let answer = match self.limit.answer {
             // Boxed, so that the futures of all other acquires stay small.
@@ -150,6 +169,15 @@ impl Acquisition {
                 );
                 if self.job.has_period() && !matches!(outcome, Outcome::TooOld { .. }) {
                     *lock(&self.requests.last_run_id) = Some(Box::new(cancel.id));
+                }
+
+                // The request may have waited for the agent's start, or for another cluster.
+                if let Some(entry) = will
+                    && let cluster = self.context.requester.cluster_id()
+                    && cluster != entry.cluster
+                    && let Some(slot) = self.write_will(Entry { cluster, ..entry }).await
+                {
+                    self.context.renewer.will_slots.keep(entry.lease, slot);
                 }
                 Ok(Some(AcquireReply { outcome, sent, repeated, cancel }))
             }
@@ -181,7 +209,7 @@ impl Acquisition {
                 return answer.map_err(|_| self.stop_error());
             }
             let mut progress = lock(&self.requests.progress);
-            if let Progress::Waiting = *progress {
+            if let Progress::Waiting(_) = *progress {
                 // Under the lock, so that it isn't sent after an error that promises no effect.
                 *progress = Progress::None;
                 drop(progress);

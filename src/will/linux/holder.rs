@@ -7,31 +7,22 @@ use std::{
     os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _},
     path::Path,
     process,
-    sync::{
-        Mutex, OnceLock,
-        mpsc::{self, Receiver, TryRecvError},
-    },
-    time::Duration,
+    sync::{Mutex, OnceLock},
 };
 
 use memmap2::{MmapOptions, MmapRaw};
 use rustix::fs::{FlockOperation, flock};
+use tokio::sync::Mutex as AsyncMutex;
 
 use super::folder::{self, EXTENSION, Folder, NEW_EXTENSION};
 use crate::{
-    runtime::{self, Stopwatch, lock},
+    runtime::{self, lock},
     types::{Diagnostic, text},
     will::{
         Entry, FOLDER_VARIABLE,
         format::{self, FileId, SLOTS_MAX},
     },
 };
-
-/// How long slow writes to a disk may hold up the thread that also renews the leases, in each [`BUDGET_PERIOD`].
-const SLOW_WRITES_BUDGET: Duration = Duration::from_millis(200);
-const BUDGET_PERIOD: Duration = Duration::from_secs(1);
-/// Quicker writes don't count, so that a healthy disk takes any number.
-const SLOW_WRITE_MIN: Duration = Duration::from_millis(5);
 
 /// See [`crate::will::Slot`].
 pub(crate) struct Slot {
@@ -46,7 +37,8 @@ struct ProcessWill {
     slots: Mutex<Slots>,
     /// The slots that were dropped since the last write.
     dropped: Mutex<Vec<usize>>,
-    disk: Mutex<DiskWrites<Result<Slot, Diagnostic>>>,
+    /// Locked during a write on another thread, so that a stalled disk blocks only one thread.
+    disk: AsyncMutex<()>,
     /// A forked child inherits this memory, maybe with a locked mutex. It keeps its parent's lock, and writes a will of its own here.
     of_child: OnceLock<Box<ProcessWill>>,
 }
@@ -60,14 +52,6 @@ pub(super) struct Slots {
     free: VecDeque<usize>,
 }
 
-/// Runs writes on another thread, so that a slow or stalled disk doesn't stop the caller.
-pub(super) struct DiskWrites<T> {
-    /// The last write, if its caller has given up.
-    late: Option<Receiver<T>>,
-    period: Stopwatch,
-    budget: Duration,
-}
-
 /// A descriptor to write with. It doesn't have the lock.
 struct WillFile {
     file: File,
@@ -75,7 +59,7 @@ struct WillFile {
 }
 
 impl Slot {
-    pub(in crate::will) fn write(entry: Entry) -> Result<Self, Diagnostic> {
+    pub(in crate::will) async fn write(entry: Entry) -> Result<Self, Diagnostic> {
         let will = ProcessWill::current();
         let folder = Folder::of_this_process();
 
@@ -83,11 +67,13 @@ impl Slot {
         if !folder.is_named {
             return will.write(entry, &folder);
         }
-        let path = folder.path.clone();
-        lock(&will.disk).run(move || will.write(entry, &folder)).unwrap_or_else(|| {
-            Err(text!["the disk of {path:?} is too slow for a will"]
-                .help(format!("name a folder on a tmpfs in {FOLDER_VARIABLE}")))
-        })
+
+        let turn = will.disk.lock().await;
+        let write = move || {
+            let _turn = turn;
+            will.write(entry, &folder)
+        };
+        runtime::spawn_blocking(write).await.unwrap_or_else(|_| Err(text!["the runtime is shutting down"]))
     }
 }
 
@@ -116,37 +102,6 @@ impl ProcessWill {
         let mut slots = lock(&self.slots);
         slots.free.extend(lock(&self.dropped).drain(..));
         Ok(Slot { will: self, number: slots.write(entry, folder)? })
-    }
-}
-
-impl<T> Default for DiskWrites<T> {
-    fn default() -> Self {
-        Self { late: None, period: Stopwatch::start(), budget: SLOW_WRITES_BUDGET }
-    }
-}
-
-impl<T: Send + 'static> DiskWrites<T> {
-    /// `None` if the budget is used up. Until a late write has ended, no other begins.
-    pub(super) fn run(&mut self, write: impl FnOnce() -> T + Send + 'static) -> Option<T> {
-        if self.period.elapsed() >= BUDGET_PERIOD {
-            (self.period, self.budget) = (Stopwatch::start(), SLOW_WRITES_BUDGET);
-        }
-        let is_stalled =
-            self.late.as_ref().is_some_and(|late| matches!(late.try_recv(), Err(TryRecvError::Empty)));
-        if is_stalled || self.budget.is_zero() {
-            return None;
-        }
-
-        let (sender, receiver) = mpsc::sync_channel(1);
-        let waited = Stopwatch::start();
-        drop(runtime::spawn_blocking(move || drop(sender.send(write()))));
-        let result = receiver.recv_timeout(self.budget).ok();
-        self.late = result.is_none().then_some(receiver);
-
-        if waited.elapsed() >= SLOW_WRITE_MIN {
-            self.budget = self.budget.saturating_sub(waited.elapsed());
-        }
-        result
     }
 }
 

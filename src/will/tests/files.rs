@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use super::{
     folder::{self, EXTENSION, Folder, NEW_EXTENSION},
-    holder::{DiskWrites, Slots},
+    holder::Slots,
 };
 use crate::{
     types::{ClusterId, LeaseId},
@@ -162,29 +162,4 @@ fn unfit_folder_gets_no_will() {
         let error = Slots::default().write(entry(OURS, 7), &folder).unwrap_err().to_string();
         assert!(error.contains(expected) && error.contains("LEASEHOLD_WILL_DIR"), "{error}");
     }
-}
-
-#[tokio::test]
-async fn stalled_disk_holds_up_one_write_and_gets_no_others() {
-    let mut disk = DiskWrites::default();
-    let (resume, stall) = std::sync::mpsc::channel::<()>();
-    assert_eq!(disk.run(move || stall.recv().is_ok()), None);
-    assert_eq!(disk.run(|| false), None);
-
-    resume.send(()).unwrap();
-    while disk.run(|| true).is_none() {
-        std::thread::yield_now();
-    }
-}
-
-#[tokio::test]
-async fn slow_disk_gets_only_some_of_many_writes() {
-    let mut disk = DiskWrites::default();
-    let (_sender, never) = std::sync::mpsc::channel::<()>();
-    let never = std::sync::Arc::new(std::sync::Mutex::new(never));
-    let written = (0..20).filter_map(|_| {
-        let never = never.clone();
-        disk.run(move || never.lock().unwrap().recv_timeout(std::time::Duration::from_millis(80)))
-    });
-    assert!(written.count() < 20);
 }

@@ -28,8 +28,6 @@ impl Agent {
     /// Stops the agent in the background, and releases none of its leases. They are lost at once for their holders.
     pub(crate) fn abandon(&self) {
         let current = &self.shared.current;
-        // As at the end of a process.
-        current.live().renewer.set_lock(std::sync::Weak::new());
         current.live().renewer.end_all(&LossReason::AgentStopped);
         current.shut_down_detached();
     }
@@ -59,38 +57,7 @@ impl Agent {
             .is_some_and(|node| node.replica().read().table().expiry_targets().next().is_some())
     }
 
-    /// Whether there is certainly none, also in the entries that the replica has not applied yet.
-    pub(crate) async fn has_no_deadlines_at_all(&self) -> bool {
-        let Some(node) = self.current_node() else { return false };
-        node.router().leader().catch_up(super::READ_TIMEOUT).await.is_ok() && !self.has_deadlines()
-    }
-
-    /// Expires all waiters and the leases that have ended, and waits a moment for that. The caller must know that the processes of
-    /// the waiters have ended. After a failure, they expire by their ttl.
-    pub(crate) async fn expire_leases(&self, has_ended: impl Fn(&crate::state_machine::LeaseRecord) -> bool) {
-        use crate::{rpc::Call, runtime, types::limits::RENEW_MAX};
-
-        const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
-        let Some(node) = self.current_node() else { return };
-        let leader = node.router().leader();
-        let expire = async {
-            leader.catch_up(TIMEOUT).await.ok()?;
-            loop {
-                let (index, leases) = {
-                    let reading = node.replica().read();
-                    let ended = reading.table().leases("", None).filter(|view| has_ended(view.lease));
-                    let waiters =
-                        reading.table().expiry_targets().filter(|(_, target)| target.token.is_none());
-                    let ids = ended.map(|view| view.lease.lease_id).chain(waiters.map(|(id, _)| id));
-                    (reading.index(), ids.take(RENEW_MAX).collect::<Vec<_>>())
-                };
-                if leases.is_empty() {
-                    return Some(());
-                }
-                leader.call(&Call::expire_now(leases), TIMEOUT).await.ok()?;
-                node.replica().wait_for_applied(index + 1).await;
-            }
-        };
-        let _ = runtime::timeout(TIMEOUT, expire).await;
+    pub(crate) fn earlier_leases(&self) -> Option<Arc<dyn crate::lease::EarlierLeases>> {
+        self.shared.current.live().renewer.earlier_leases()
     }
 }

@@ -48,9 +48,8 @@ impl ClientBuilder {
 }
 
 impl Client {
-    /// Names the locks that a lease keeps if it is left to expire.
-    pub(crate) fn set_lock(&self, locks: std::sync::Weak<runtime::KeptLock>) {
-        self.shared.renewer.set_lock(locks);
+    pub(crate) fn renewer(&self) -> &Arc<crate::lease::Renewer> {
+        &self.shared.renewer
     }
 
     /// The client's tasks. They stop when it has been closed and its leases have ended, and `close` waits for them.

@@ -6,7 +6,6 @@
 //! | --- | --- |
 //! | the holder's `sent + ttl × (1 − δ)` | `expiry/holder.rs`, `http/leases.rs` |
 //! | the leader's `arrived + ttl × (1 + δ)`, which starts again in each term; lock delays | `expiry/leader.rs` |
-//! | a stopped agent or client keeps its file lock until the deadline of its last lease | `runtime/kept_lock.rs` |
 //! | a new cluster's wait for older leases, `ttl_max × (1 + δ)` | `agent/settings.rs`, `agent/forming/belonging/seeking.rs` |
 //! | its wait for reported leases; `WALL_CLOCK_MARGIN` before a report counts as too late | `agent/fleet/older_leases.rs` |
 //! | a disaster recovery's wait for old leases | `agent/disaster_recovery.rs` |

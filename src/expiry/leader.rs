@@ -326,11 +326,9 @@ impl LeaderExpiry {
         let deadline = self.deadlines.get(id).filter(|deadline| deadline.state == DeadlineState::Renewable);
         if let Some(&deadline) = deadline {
             let at = self.stored(now, Duration::ZERO).min(deadline.at);
-            // A guard outlives its process. The local cluster ends one in this way when its heartbeats are overdue.
-            let process_has_ended = !id.is_guard();
             self.reschedule(
                 *id,
-                Deadline { state: DeadlineState::NotRenewable, process_has_ended, ..deadline },
+                Deadline { state: DeadlineState::NotRenewable, process_has_ended: true, ..deadline },
                 at,
             );
         }

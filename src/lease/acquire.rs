@@ -210,7 +210,7 @@ impl LeaseRequest {
     ///
     /// The program *gives the lease up* when it releases it, drops it, or transfers it successfully. **A program that keeps a lost
     /// lease in a variable is killed.** A revocation, [`Lease::leave_to_expire`] and a stop of the agent or client neither disarm the
-    /// watchdog nor free the name, and the agent's data directory stays locked meanwhile.
+    /// watchdog nor free the name.
     ///
     /// ```no_run
     /// # struct Database;
@@ -247,8 +247,8 @@ impl LeaseRequest {
     /// Frees the name within milliseconds when this process ends, as `flock` does, instead of after the ttl. The same holds for the
     /// request's place in the queue. A [lock delay](Self::lock_delay) still follows.
     ///
-    /// The proof is a file lock that only the kernel frees. So a process that is paused or cut off keeps its lease until the ttl, and
-    /// so does one whose forked child lives on. An `exec` counts as the end.
+    /// The proof is a file lock that only the kernel frees. So a process that is paused or cut off keeps its lease until the ttl.
+    /// An `exec` counts as the end.
     ///
     /// An agent of the same cluster and user on this machine notices the end. Without one, the next agent or client that starts here does.
     /// That needs Linux. Where it can't work, the lease lasts for its ttl, and one warning says why.
@@ -256,8 +256,9 @@ impl LeaseRequest {
     ///
     /// # Hazards
     ///
-    /// **All work under the lease must be in this process, or be fenced.** A child process, or a statement that a database server still
-    /// runs, can outlast this process. It would then overlap with the next holder. A [`watchdog`](Self::watchdog) doesn't prevent that.
+    /// **All work under the lease must be in this process, or be fenced.** A child process, a pending write of io_uring, or a statement
+    /// that a database server still runs, can outlast this process. It would then overlap with the next holder.
+    /// A [`watchdog`](Self::watchdog) doesn't prevent that.
     pub fn ends_with_process(mut self) -> Self {
         self.ends_with_process = true;
         self
@@ -453,6 +454,9 @@ impl LeaseRequest {
     /// Acquires the lease if the name is free, and doesn't wait in the queue. [`wait_at_most`](Self::wait_at_most)
     /// limits the time for the cluster's answer, with 1 s more; default 10 s. If this process has just dropped a lease on the name, the
     /// call first waits for its release.
+    ///
+    /// If the cluster's only voter runs in this process, a refusal or a timeout first waits out a lease from before that voter's start,
+    /// unless somebody renews it. Each start begins its ttl again, so a short program would never see it expire.
     ///
     /// Cancel-safe in the same way as [`acquire`](Self::acquire).
     ///

@@ -11,6 +11,7 @@
 //! | `waiting.rs` | waits for the turn if the name is not free, while the renewer keeps the place in the queue alive |
 //! | `grant.rs` | returns the lease, after one renewal unless the grant came quickly; argues why the lease is valid (rule L1) |
 //! | `cancellation.rs` | after a failure, cancels the lease id before the caller gets the error |
+//! | `earlier_leases.rs` | only after the start of an only voter: delays a refusal, and asks again |
 //!
 //! The layers below repeat a request with the same lease id, which is harmless (rule L7). But an id that has ended is never granted
 //! again. For example, a waiter is cut off for longer than its ttl, and loses its place in the queue. Only another attempt, with a
@@ -20,6 +21,7 @@
 //! If the cancellation is lost, nothing renews the lease, and it expires within its ttl.
 
 mod cancellation;
+mod earlier_leases;
 mod grant;
 mod options;
 mod outcome;
@@ -32,6 +34,7 @@ use std::{
     time::Duration,
 };
 
+pub(crate) use self::earlier_leases::EarlierLeases;
 pub(super) use self::{
     options::{HolderOptions, RequestOptions},
     period::JobOptions,
@@ -116,9 +119,18 @@ impl Acquisition {
             Box::pin(self.let_sets_go_first(waiters)).await;
         }
 
+        let result = match self.make_attempts(on_wait).await {
+            Err(error) => Box::pin(self.wait_out_earlier_leases(error)).await,
+            granted => granted,
+        };
+        crate::metrics::record_acquire(result.as_ref().map(drop), || self.now().since(self.started_at));
+        result
+    }
+
+    async fn make_attempts(self: &Arc<Self>, on_wait: &mut Option<OnWait>) -> Result<Lease, AcquireError> {
         let mut has_retried = false;
         let mut tick_tolerance = self.job.tick_tolerance();
-        let result = loop {
+        loop {
             let attempt = match self.prepare_attempt().await {
                 Ok(()) => self.attempt(on_wait, tick_tolerance.as_mut()).await,
                 Err(error) => Err(error),
@@ -132,9 +144,7 @@ impl Acquisition {
                 Err(error) if has_retried => break Err(self.error_after_retry(error).await),
                 Err(error) => break Err(error),
             }
-        };
-        crate::metrics::record_acquire(result.as_ref().map(drop), || self.now().since(self.started_at));
-        result
+        }
     }
 
     async fn let_sets_go_first(&self, waiters: &Waiters) {

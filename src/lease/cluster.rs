@@ -22,9 +22,6 @@ use crate::{
 /// The timeout of a read, including retries after leader changes and lost responses.
 pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Stores that the guard with this token was just granted or renewed.
-pub(super) type HeartbeatRecorder = Box<dyn Fn(Token) -> super::Result<()> + Send + Sync>;
-
 /// The leases and members of a cluster: the methods that [`Agent`](crate::Agent) and [`Client`](crate::Client) have
 /// in common.
 ///
@@ -104,7 +101,7 @@ pub(super) type HeartbeatRecorder = Box<dyn Fn(Token) -> super::Result<()> + Sen
 /// | any other | is lost; the shutdown waits 1 s for the program to release or drop it, and then leaves it to expire, with a warning |
 ///
 /// So release your leases first. A lease that is [left to expire](Lease::leave_to_expire) keeps the next holder waiting for up to its
-/// ttl, and keeps the data directory locked meanwhile. Work that outlasts the expiry can still overlap with the next holder.
+/// ttl. Work that outlasts the expiry can still overlap with the next holder.
 #[derive(Clone)]
 pub struct ClusterHandle {
     pub(super) context: Arc<LeaseContext>,
@@ -357,18 +354,6 @@ impl ClusterHandle {
     /// Releases a lease by its id alone.
     pub(crate) async fn release_by_id(&self, id: LeaseId) -> Result<(), ReadError> {
         Ok(self.read(Call::release(id, None)).await.map(drop)?)
-    }
-
-    /// Sets what [`record_heartbeat`](Self::record_heartbeat) does. Only the first call has an effect.
-    #[cfg(all(feature = "tls", any(target_os = "linux", target_vendor = "apple")))]
-    pub(crate) fn set_heartbeat_recorder(&self, recorder: HeartbeatRecorder) {
-        self.context.heartbeat_recorder.get_or_init(|| recorder);
-    }
-
-    /// Call it after the cluster has granted or renewed a guard, and before the guard's user learns of that. Only the local cluster
-    /// keeps such a record: see `src/local/unix/heartbeats.rs`.
-    pub(crate) fn record_heartbeat(&self, token: Token) -> super::Result<()> {
-        self.context.heartbeat_recorder.get().map_or(Ok(()), |record| record(token))
     }
 
     /// Sends a read until it is answered, for at most [`READ_TIMEOUT`].

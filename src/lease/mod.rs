@@ -73,6 +73,7 @@ use chrono::{DateTime, Utc};
 pub use self::fenced_object::{FencedObject, ObjectError};
 pub(crate) use self::{
     acquire::LeaseContext,
+    acquisition::EarlierLeases,
     answer_times::{AnswerTimes, UsualAnswers},
     attempts::{Attempts, SHORT_ATTEMPT, Waited},
     command_queue::CommandQueue,

@@ -58,12 +58,6 @@ impl Lease {
     /// [`LossReason::Revoked`], and the next holder gets the name when the lease has expired. No call and no drop releases it
     /// afterwards, and a stop of its agent or client doesn't wait for it.
     ///
-    /// An agent that finds its data directory unlocked ends the leases of its last start at once, and so does the local cluster.
-    /// So after this call, the data directory stays locked until the lease expires or the process exits, also after a shutdown.
-    /// Meanwhile an agent of another process fails to start, with [`StorageError::Locked`](crate::errors::StorageError::Locked).
-    /// An agent of the same process starts, and lets the lease expire. After a reboot, and on systems other than Linux and macOS,
-    /// a start ends no leases.
-    ///
     /// A [watchdog](crate::leases::LeaseRequest::watchdog) stays armed until the lease is dropped or released. So keep it while the work runs.
     ///
     /// Needs no runtime and no network. Does nothing after a release or a transfer.

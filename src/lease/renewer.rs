@@ -41,6 +41,7 @@ use self::{
     waiters::WaiterEntry,
 };
 use super::{
+    EarlierLeases,
     pending_releases::PendingReleases,
     release_rule::ReleasePolicy,
     renewal_schedule::{DueRenewals, RenewalSchedule},
@@ -52,7 +53,7 @@ use super::{
 use crate::{
     expiry::holder::{LossReason, RENEWALS_PER_TTL},
     rpc::{Call, RenewRejection, RenewResult},
-    runtime::{self, Host, KeptLock, clock::Clock, injected_bug::injected, watch},
+    runtime::{self, Host, clock::Clock, injected_bug::injected, watch},
     types::{LeaseId, Moment, Name, block_map::BlockMap, ceil_ms, limits::RENEW_MAX},
 };
 
@@ -70,8 +71,8 @@ pub(crate) struct Renewer {
     wake: Notify,
     /// Whether a stop has recalled the leases with a grace period.
     is_recalling: watch::Sender<bool>,
-    /// The lock of the data directory, or those of the local cluster.
-    file_lock: Mutex<Weak<KeptLock>>,
+    /// `None` unless the cluster's only voter runs in this process.
+    pub(super) earlier_leases: Mutex<Option<Arc<dyn EarlierLeases>>>,
     pub(super) pending_releases: PendingReleases,
     pub(super) will_slots: WillSlots,
     pub(super) yields: Yields,
@@ -294,14 +295,14 @@ impl Renewer {
     pub(crate) fn new(clock: Arc<dyn Clock>, host: Host) -> Arc<Self> {
         #[cfg(feature = "metrics")]
         crate::metrics::register_counters();
-        let (state, wake, file_lock, pending_releases, will_slots, yields) = Default::default();
+        let (state, wake, earlier_leases, pending_releases, will_slots, yields) = Default::default();
         Arc::new(Self {
             clock,
             host,
             state,
             wake,
             is_recalling: watch::Sender::new(false),
-            file_lock,
+            earlier_leases,
             pending_releases,
             will_slots,
             yields,

@@ -20,9 +20,9 @@
 //! If the agent ends or is killed, the next client that needs it starts it again, and the leases go on. While the agent's process
 //! is suspended, no lease can be renewed.
 //!
-//! When the agent starts, the ttls and lock delays of the stored leases begin again. If a Rust program starts the agent and no
-//! other client runs, those leases end at once instead. A lock delay ends only if the agent keeps running for that long, so use
-//! [`Local::program`] if you use lock delays.
+//! When the agent starts, the ttls and lock delays of the stored leases begin again. So while the agent runs inside a Rust program,
+//! a request of that program waits such a lease out before it is refused, unless somebody renews it. With
+//! [`ends_with_process`](crate::leases::LeaseRequest::ends_with_process), the lease of a crashed program ends at once.
 //!
 //! # The directory
 //!
@@ -49,7 +49,7 @@
 //!
 //! If programs still use the old cluster, new programs fail with "was deleted while programs use it" until the old programs have
 //! ended. This check needs a lock on the home directory, or on the parent of any other directory, so don't delete that parent.
-//! The check can miss the command of a `leasehold run` that was just killed, and on macOS a process can lose the lock.
+//! The check can miss work whose client is closed or was just killed, and on macOS a process can lose the lock.
 //!
 //! A cleaner of old files, as many systems have for `/var/tmp`, deletes only a cluster that was not used for that long: the agent
 //! renews the times of all its files.

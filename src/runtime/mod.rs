@@ -14,7 +14,6 @@
 //! | `file_system.rs` | the file operations that differ between Unix and Windows |
 //! | `paths.rs` | paths that keep their meaning when the working directory changes |
 //! | `foreign.rs` | runs a future of the program, which may block or panic |
-//! | `kept_lock.rs` | file locks that stay until a lease has expired |
 //! | `kill_timer.rs` | the timer with which a watchdog kills this process |
 //! | `log_limit.rs` | keeps an event that repeats from flooding the log |
 //! | `race.rs` | a wait for the first of three or more things, with named outcomes |
@@ -48,7 +47,6 @@ pub(crate) mod guarded_work;
 mod host;
 mod host_probe;
 pub(crate) mod injected_bug;
-mod kept_lock;
 mod kill_timer;
 pub(crate) mod locked_file;
 mod log_limit;
@@ -76,7 +74,6 @@ pub(crate) mod watch;
 pub(crate) use self::{
     foreign::run_foreign,
     host::{Host, HostSettings, is_on_own_thread},
-    kept_lock::KeptLock,
     kill_timer::{Alarm, KillTimer},
     log_limit::{LogLimit, SummedLog, log_limited},
     race::race,

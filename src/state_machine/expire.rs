@@ -100,6 +100,11 @@ impl LeaseTable {
         self.grant_to_overlapping(ctx, names.keys().map(Freed::plain).chain(sets));
     }
 
+    /// The lease id whose expiry has started the lock delay of this name.
+    pub(crate) fn lock_delay_id(&self, name: &Name) -> Option<LeaseId> {
+        Some(self.names.get(name)?.lock_delay.as_ref()?.lease_id)
+    }
+
     /// The name whose lock delay has this key and was started by this lease id.
     fn lock_delay_with_key(&self, id: &LeaseId, key: Token) -> Option<Name> {
         let name = self.lock_delays.get(id)?;

@@ -22,13 +22,11 @@ use std::{
     fs::{self, File},
     io::{self, Read as _, Write as _},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Mutex, MutexGuard, PoisonError},
 };
 
 use super::{
     atomic_replace::{self, BeforeStep},
-    boot_id::boot_id,
-    directory_lock::DirectoryLock,
     durable_files,
     error::StorageError,
     format_3::{FORMAT_3, has_format_3},
@@ -37,10 +35,7 @@ use super::{
     private_files::{self, private},
     seal::{self, SEAL, SEAL_TEMPORARY},
 };
-use crate::{
-    runtime::KeptLock,
-    types::{AgentName, NodeId},
-};
+use crate::types::{AgentName, NodeId};
 
 pub(super) const IDENTITY: &str = "identity";
 const IDENTITY_TEMPORARY: &str = "identity.new";
@@ -48,21 +43,20 @@ pub(super) const LOCK: &str = "lock";
 pub(super) const LOG: &str = "log";
 const LOG_TEMPORARY: &str = "log.new";
 pub(super) const SNAPSHOTS: &str = "snapshots";
+/// If this process starts a program while it closes the directory, the new process has the lock for a moment, too.
+const LOCK_WAIT_MS: u32 = 200;
 
 /// A data directory, locked by this process until [`unlock`](Self::unlock) or drop.
 #[derive(Debug)]
 pub(crate) struct DataDir {
     path: PathBuf,
-    /// Outside of the state, which is locked during writes.
-    kept_lock: Weak<KeptLock>,
-    is_taken_over: bool,
     state: Mutex<DataDirState>,
 }
 
 #[derive(Debug)]
 struct DataDirState {
     /// `None` after [`DataDir::unlock`].
-    lock: Option<DirectoryLock>,
+    lock: Option<File>,
     /// The content of the identity file. `None` until it was read.
     identity_file: Option<IdentityFile>,
     /// Set when the identity file is read.
@@ -110,18 +104,18 @@ impl DataDir {
             let _ = copy_owner(&path.join(IDENTITY), &lock_path);
         }
 
-        let lock = DirectoryLock::take(lock, &lock_path).map_err(StorageError::io("lock", &lock_path))?;
-        let lock = lock.ok_or_else(|| StorageError::Locked { path: path.to_owned() })?;
+        if !durable_files::lock_within(&lock, LOCK_WAIT_MS).map_err(StorageError::io("lock", &lock_path))? {
+            return Err(StorageError::Locked { path: path.to_owned() });
+        }
         private_files::restrict_content(path);
 
-        let (kept_lock, is_taken_over) = (Arc::downgrade(&lock.kept), lock.is_taken_over);
         let state = DataDirState {
             lock: Some(lock),
             identity_file: None,
             last_start: LastStart::default(),
             is_checked: false,
         };
-        Ok(Self { path: path.to_owned(), kept_lock, is_taken_over, state: Mutex::new(state) })
+        Ok(Self { path: path.to_owned(), state: Mutex::new(state) })
     }
 
     /// Whether the directory doesn't exist, or has nothing that an agent would keep. Creates nothing.
@@ -224,8 +218,7 @@ impl DataDir {
     /// [`StorageError::Io`].
     pub(crate) fn accept_copy(&self) -> Result<(), StorageError> {
         let mut state = self.lock_state();
-        // The lock of a copy says nothing about the process that used the original.
-        let new = IdentityFile { boot: None, ..self.writable_identity(&state)? };
+        let new = self.writable_identity(&state)?;
         let keep_owner = |new: &Path| copy_owner(&self.path.join(IDENTITY), new);
         state.identity_file = Some(self.write_identity_file_with(new, keep_owner)?);
         durable_files::remove_file_if_exists(&self.path.join(SEAL))
@@ -237,7 +230,7 @@ impl DataDir {
     /// [`StorageError::Io`].
     pub(crate) fn replace_unused_identity(&self, identity: StoredIdentity) -> Result<(), StorageError> {
         let mut state = self.lock_state();
-        let new = IdentityFile { identity, start_number: 0, boot: None, ..self.writable_identity(&state)? };
+        let new = IdentityFile { identity, start_number: 0, ..self.writable_identity(&state)? };
         self.store_identity(&mut state, new)?;
         state.last_start = LastStart::default();
         Ok(())
@@ -263,7 +256,7 @@ impl DataDir {
         }
     }
 
-    /// Lets another process use the directory, unless the lock is [kept](KeptLock). The identity can't be saved after this.
+    /// Lets another process use the directory. The identity can't be saved after this.
     pub(crate) fn unlock(&self) {
         self.lock_state().lock = None;
     }
@@ -432,17 +425,12 @@ impl IdentityStore for DataDir {
     }
 
     fn last_start(&self) -> LastStart {
-        let last = self.lock_state().last_start;
-        LastStart { has_ended: last.has_ended && !self.is_taken_over, ..last }
-    }
-
-    fn kept_lock(&self) -> Weak<KeptLock> {
-        self.kept_lock.clone()
+        self.lock_state().last_start
     }
 
     fn next_start_number(&self) -> Result<u64, StorageError> {
         let mut state = self.lock_state();
-        let new = self.writable_identity(&state)?.next_start(boot_id());
+        let new = self.writable_identity(&state)?.next_start();
         let number = new.start_number;
         state.is_checked = true;
         self.store_identity(&mut state, new)?;
@@ -460,11 +448,9 @@ fn read_identity_file(dir: &Path) -> Result<(IdentityFile, LastStart), StorageEr
     let found = read.map_err(StorageError::io("read", path))?;
     let content = IdentityFile::decode(path, &bytes)?;
 
-    // A restore in place keeps the identity file, so only the seal shows it. The lock of a copy proves the end of no process.
-    let mut last_start = content.last_start(&found, boot_id().as_deref());
-    if seal::is_broken(dir, &content) {
-        last_start = LastStart { is_copy: true, has_ended: false, ..last_start };
-    }
+    // A restore in place keeps the identity file, so only the seal shows it.
+    let mut last_start = content.last_start(&found);
+    last_start.is_copy |= seal::is_broken(dir, &content);
     Ok((content, last_start))
 }
 

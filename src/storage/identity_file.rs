@@ -63,9 +63,6 @@ pub(crate) struct LastStart {
     /// Whether the directory was copied or restored after it: its identity file is another file than the one that was
     /// written, or its seal is broken.
     pub(crate) is_copy: bool,
-    /// Whether this machine has not been rebooted since, and the directory is no copy. The directory's lock was free, so
-    /// the process of that start has ended, or none of its leases is in use.
-    pub(crate) has_ended: bool,
 }
 
 /// Where the identity of a member is stored: a data directory, or a simulated disk. Everything here blocks on the disk,
@@ -80,11 +77,6 @@ pub(crate) trait IdentityStore: Send + Sync + 'static {
 
     /// The last start, from when the identity was read.
     fn last_start(&self) -> LastStart;
-
-    /// The lock that proves to the next start that this one has ended. A simulated disk has none. Doesn't block.
-    fn kept_lock(&self) -> std::sync::Weak<crate::runtime::KeptLock> {
-        std::sync::Weak::new()
-    }
 
     /// Draws a larger start number, and stores it.
     ///
@@ -101,7 +93,7 @@ pub(crate) struct IdentityFile {
     pub(crate) log_created: bool,
     /// The number of the member's last start. Each start has a larger one; 0 before the first.
     pub(crate) start_number: u64,
-    /// The boot of the machine on which that start was, if the system tells it.
+    /// Only a part of the format: releases up to 0.2.0 have stored the boot of the machine here.
     pub(crate) boot: Option<String>,
     /// The file that this content was written to.
     pub(crate) file: FileId,
@@ -184,22 +176,16 @@ impl IdentityFile {
         Self { identity, log_created: false, start_number: 0, boot: None, file, version: 0 }
     }
 
-    /// The last start according to this content. `found` is the file in which it was found, and `boot` the present
-    /// boot of the machine.
-    pub(crate) fn last_start(&self, found: &FileId, boot: Option<&str>) -> LastStart {
-        let is_copy = !self.file.is_same(found);
-
-        // A free lock proves the end of the last process only if that process had locked this very directory, in this kernel (rule L1).
-        let is_same_boot = boot.is_some() && self.boot.as_deref() == boot;
-        let has_ended = !is_copy && is_same_boot;
-        LastStart { number: self.start_number, is_copy, has_ended }
+    /// The last start according to this content. `found` is the file in which it was found.
+    pub(crate) fn last_start(&self, found: &FileId) -> LastStart {
+        LastStart { number: self.start_number, is_copy: !self.file.is_same(found) }
     }
 
     /// The content for the next start. The steps are random, so that two agents that start with copies of one directory
     /// get different numbers.
-    pub(crate) fn next_start(self, boot: Option<String>) -> Self {
+    pub(crate) fn next_start(self) -> Self {
         let start_number = self.start_number.saturating_add(1 + runtime::random_u64() % START_STEP_MAX);
-        Self { start_number, boot, ..self }
+        Self { start_number, boot: None, ..self }
     }
 
     /// The bytes of the file.
@@ -232,20 +218,6 @@ impl IdentityFile {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn last_process_has_certainly_ended_only_in_the_same_boot_of_the_same_machine() {
-        let identity = StoredIdentity::new(NodeId::from_bits(1), &AgentName::new("a").unwrap());
-        let file = FileId { created_ns: Some(1), inode: Some(2) };
-        let has_ended = |stored: Option<&str>, present| {
-            let content = IdentityFile { file: file.clone(), ..IdentityFile::new(identity.clone()) };
-            content.next_start(stored.map(str::to_owned)).last_start(&file, present).has_ended
-        };
-        assert!(has_ended(Some("one"), Some("one")));
-        assert!(!has_ended(Some("one"), Some("other")));
-        assert!(!has_ended(None, None));
-        assert!(!has_ended(Some("one"), None) && !has_ended(None, Some("one")));
-    }
 
     /// Older releases have stored the time from std.
     #[test]

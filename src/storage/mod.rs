@@ -30,10 +30,10 @@
 //! written piece by piece, because they can be as large as the rest of the process.
 
 mod atomic_replace;
+#[cfg(any(target_os = "linux", all(feature = "tls", target_vendor = "apple")))]
 mod boot_id;
 mod checksum;
 mod data_dir;
-mod directory_lock;
 mod disk_journal;
 #[cfg(feature = "http")]
 mod disk_usage;

@@ -140,8 +140,8 @@ mod sealed {
 /// ```
 #[async_trait]
 pub trait WriteLeaseProvider: Send + Sync {
-    /// Acquires the lease, without waiting for another writer. In a cluster with one voter, [`RaftLease`] may wait up to 30 s for a
-    /// guard from before its agent's restart.
+    /// Acquires the lease, without waiting for another writer. In a cluster with one voter, [`RaftLease`] may wait out a lease
+    /// from before that voter's start.
     ///
     /// # Errors
     /// If another writer holds the lease, or the provider can't tell.

@@ -67,10 +67,6 @@ trait FindLease: Deref<Target = ClusterHandle> + Send + Sync {
         name: &'a Name,
         id: LeaseId,
     ) -> BoxFuture<'a, Result<Option<(Token, Duration)>>>;
-
-    /// Waits out the lease with this token, if it is a guard that would otherwise outlast every start of this process. Returns
-    /// whether it is.
-    fn wait_out(&self, token: Token) -> BoxFuture<'_, bool>;
 }
 
 impl FindLease for Agent {
@@ -88,10 +84,6 @@ impl FindLease for Agent {
             Ok(found.map(|(_, holder)| (holder.token, holder.ttl)))
         })
     }
-
-    fn wait_out(&self, token: Token) -> BoxFuture<'_, bool> {
-        Box::pin(self.wait_out_earlier_guard(token))
-    }
 }
 
 impl FindLease for Client {
@@ -108,10 +100,6 @@ impl FindLease for Client {
             async move { Ok(self.holder_with_id(name, id).await?.map(|holder| (holder.token, holder.ttl))) },
         )
     }
-
-    fn wait_out(&self, _: Token) -> BoxFuture<'_, bool> {
-        Box::pin(std::future::ready(false))
-    }
 }
 
 /// The write lease on one name, granted by the cluster of an [`Agent`] or a [`Client`].
@@ -121,12 +109,11 @@ impl FindLease for Client {
 ///   the expiry a heartbeat fails.
 /// - A guard that is dropped without [`release`](WriteLeaseProvider::release) expires.
 /// - A guard outlives its agent or client, and any other one can send its heartbeats. So a writer that restarts without its guard
-///   is refused for up to one ttl, and should try again. With [`Access`](crate::write_leases::Access), it gets the lease at once.
+///   is refused for up to one ttl, and should try again.
 ///
 /// **The exception:** a cluster with one voter counts each ttl again from its start, so a writer that exits when it is refused would
-/// never get the lease. There, `acquire` waits out a guard that the same agent has acquired before its restart, if the guard's ttl is at
-/// most 30 s. The wait ends one ttl after the agent's start, or with [`AcquireError::Held`] as soon as anybody renews the guard,
-/// or a learner answers.
+/// never get the lease. If that voter runs in this process, `acquire` waits out a lease from before its start. The wait ends one ttl
+/// after that start, or with [`AcquireError::Held`] as soon as anybody renews the lease, or a learner answers.
 ///
 /// [`token`](Self::token) returns a guard's fencing token. [`Access`](crate::write_leases::Access) sends the heartbeats for you.
 ///
@@ -262,17 +249,6 @@ impl RaftLease {
         request
     }
 
-    async fn acquire_for_guard(&self) -> Result<Lease, AcquireError> {
-        let attempt = || self.request().for_guard().try_acquire();
-        let result = attempt().await;
-        if let Err(AcquireError::Held { holder, .. }) = &result
-            && self.participant.0.wait_out(holder.token).await
-        {
-            return attempt().await;
-        }
-        result
-    }
-
     pub(super) fn cluster(&self) -> &ClusterHandle {
         &self.participant.0
     }
@@ -289,12 +265,7 @@ impl RaftLease {
 #[async_trait]
 impl WriteLeaseProvider for RaftLease {
     async fn acquire(&self) -> Result<LeaseGuard> {
-        let lease = self.acquire_for_guard().await?;
-        if let Err(error) = self.cluster().record_heartbeat(lease.token()) {
-            // If that fails too, the lease expires.
-            let _ = lease.release_boxed().await;
-            return Err(error);
-        }
+        let lease = self.request().for_guard().try_acquire().await?;
         let guard = LeaseGuard { lease_id: lease.id().reveal(), expires_at: lease.expires_at() };
         let mut granted = self.granted();
         // Removes the guards that expired without a release.
@@ -306,15 +277,13 @@ impl WriteLeaseProvider for RaftLease {
     async fn heartbeat(&self, guard: &LeaseGuard) -> Result<()> {
         let id = guard.id()?;
         if let Some(lease) = self.granted_here(id) {
-            lease.renew().await?;
-            return self.cluster().record_heartbeat(lease.token());
+            return Ok(lease.renew().await?);
         }
         // Another value has granted the guard, or this process before a restart.
         let sent = SystemClock.now();
         if let Some((token, ttl)) = self.participant.0.find_in_cluster(&self.name, id).await?
             && self.cluster().renew_by_id(id).await?
         {
-            self.cluster().record_heartbeat(token)?;
             *lock(&self.adopted) = Some(AdoptedLease { id, token, deadline: sent + ttl });
             return Ok(());
         }

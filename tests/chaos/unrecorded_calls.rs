@@ -24,18 +24,31 @@ async fn acquire(sim: &Sim, agent: usize, name: &str) -> Arc<Lease> {
 }
 
 #[test]
-fn restarted_agent_may_end_the_leases_of_its_last_process_and_no_others() {
+fn restarted_agent_ends_no_lease_of_its_last_process_or_of_its_new_one() {
+    let waited = std::cell::Cell::new(S);
     let restart = async |sim: &Sim| {
         sim.respawn_on(0, |agent| async move {
             agent.acquire("of a client").await.unwrap().lost().await;
         });
+        let began = sim.now();
         let _lease = sim.ready(0).await.acquire("of the script").await.unwrap();
         sim.sleep(S).await;
         sim.nemesis(NemesisOp::Restart(0));
-        let _next = sim.ready(1).await.lease("of the script").wait_at_most(5 * S).acquire().await.unwrap();
+        let _next = sim.ready(1).await.lease("of the script").acquire().await.unwrap();
+        waited.set(sim.now() - began);
     };
     assert_eq!(broken_rules(Sim::builder(), restart), [""; 0]);
-    assert_eq!(broken_rules(Sim::builder().inject_bug(InjectedBug::LateExpiryOfLastStart), restart), ["L4"]);
+    assert!(waited.get() >= 10 * S, "{waited:?}");
+
+    // The bug also ends the lease that the new process holds by then.
+    let restart = async |sim: &Sim| {
+        sim.nemesis(NemesisOp::Restart(0));
+        let _lease = sim.ready(0).await.acquire("new").await.unwrap();
+        sim.sleep(5 * S).await;
+    };
+    assert!(
+        broken_rules(Sim::builder().inject_bug(InjectedBug::LateExpiryOfLastStart), restart).contains(&"L4")
+    );
 }
 
 #[test]

@@ -225,23 +225,44 @@ fn learner_that_runs_keeps_the_earlier_guard_also_if_it_was_cut_off() {
 }
 
 #[test]
-fn earlier_guard_refuses_at_once_with_a_long_ttl_or_other_members() {
-    for (agents, ttl) in [(1, 30 * S + MS), (3, 20 * S)] {
-        let script = async |sim: Sim| {
-            let _guard = restart_with_guard(&sim, ttl).await;
-            assert!(time_until_held(&sim, &orders(&sim, 10 * S).await).await < S);
-        };
-        Sim::builder().agents(agents).run(script).unwrap();
-    }
+fn earlier_guard_refuses_at_once_beside_other_voters() {
+    let script = async |sim: Sim| {
+        let _guard = restart_with_guard(&sim, 20 * S).await;
+        assert!(time_until_held(&sim, &orders(&sim, 10 * S).await).await < S);
+    };
+    Sim::builder().agents(3).run(script).unwrap();
 }
 
 #[test]
-fn earlier_guard_of_a_client_refuses_the_only_member_at_once() {
-    let script = async |sim: Sim| {
-        let other_process = orders_of_client(&sim).await.ttl(20 * S);
-        let _guard = other_process.acquire().await.unwrap();
-        sim.nemesis(NemesisOp::Restart(0));
-        assert!(time_until_held(&sim, &orders(&sim, 10 * S).await).await < S);
-    };
-    Sim::builder().agents(1).spares(1).run(script).unwrap();
+fn only_voter_waits_out_a_dead_lease_its_waiter_and_its_lock_delay_for_any_request() {
+    for how in ["try", "time limit", "set", "access"] {
+        let script = async |sim: Sim| {
+            let crashing = sim.ready(0).await;
+            let request = crashing.lease("orders").ttl(10 * S).lock_delay(2 * S);
+            let _lease = sim.spawn_on(0, request.acquire()).await.unwrap().unwrap();
+            let _waiter = sim.spawn_on(0, crashing.lease("orders").ttl(15 * S).acquire());
+            sim.sleep(S).await;
+            sim.nemesis(NemesisOp::PowerLoss(0));
+            sim.nemesis(NemesisOp::Restart(0));
+
+            // A lease of this start refuses at once.
+            let agent = sim.ready(0).await;
+            let began = sim.now();
+            let _other = agent.acquire("other").await.unwrap();
+            agent.try_acquire("other").await.unwrap_err();
+            let timed_out = agent.lease("other").wait_at_most(100 * MS).acquire().await;
+            assert!(matches!(timed_out, Err(AcquireError::TimedOut { .. })) && sim.now() - began < S);
+
+            let access = Access::read_write(WriteLease::Raft(orders(&sim, 10 * S).await)).fenced();
+            match how {
+                "try" => drop(agent.try_acquire("orders").await.unwrap()),
+                "time limit" => drop(agent.lease("orders").wait_at_most(S).acquire().await.unwrap()),
+                "set" => drop(agent.lease_all(["a", "orders"]).try_acquire().await.unwrap()),
+                _ => drop(access.write().await.unwrap()),
+            }
+            let waited = sim.now() - began;
+            assert!(14 * S < waited && waited < 16 * S, "{how}: {waited:?}");
+        };
+        Sim::builder().agents(1).run(script).unwrap();
+    }
 }

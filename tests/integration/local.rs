@@ -100,36 +100,18 @@ async fn clients_that_start_together_share_one_agent() {
 }
 
 #[tokio::test]
-#[cfg(target_os = "linux")]
-async fn leases_end_when_all_their_holders_have() {
+async fn short_program_waits_out_the_lease_of_an_earlier_one() {
     let dir = tempfile::tempdir().unwrap();
     let first = connect(dir.path(), "first").await.unwrap();
-    // Only the lock of a watchdog ends with a drop after the stop, as any lock does at the end of a process.
-    let lease = first.lease("a").ttl(LONG).watchdog().acquire().await.unwrap();
-    let token = lease.token();
+    let lease = first.lease("a").ttl(Duration::from_secs(4)).acquire().await.unwrap();
+    let deadline = Instant::now() + lease.remaining();
+    lease.leave_to_expire();
     first.close().await;
-    drop(lease);
 
     let second = connect(dir.path(), "second").await.unwrap();
-    assert!(second.try_acquire("a").await.unwrap().token() > token);
+    assert!(second.try_acquire("a").await.unwrap().token() > lease.token());
+    assert!(Instant::now() >= deadline);
     second.close().await;
-}
-
-#[tokio::test]
-#[cfg(target_os = "linux")]
-async fn lease_that_may_belong_to_a_command_lasts_although_its_client_has_ended() {
-    let dir = tempfile::tempdir().unwrap();
-    let host = connect(dir.path(), "host").await.unwrap();
-    // As `leasehold run` connects. The agent runs, so the program is not started.
-    let run =
-        Local::new().directory(dir.path().join("local")).program("unused").connect("run").await.unwrap();
-    let lease = run.lease("a").ttl(LONG).watchdog().acquire().await.unwrap();
-    run.close().await;
-    drop(lease);
-    host.close().await;
-    let next = connect(dir.path(), "next").await.unwrap();
-    assert!(matches!(next.try_acquire("a").await, Err(AcquireError::Held { .. })));
-    next.close().await;
 }
 
 #[tokio::test]

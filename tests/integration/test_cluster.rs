@@ -73,7 +73,7 @@ async fn partitioned_client_loses_its_lease_and_others_are_served() {
 }
 
 #[tokio::test]
-async fn killed_agent_releases_nothing_until_it_is_restarted() {
+async fn killed_agent_releases_nothing_and_neither_does_its_restart() {
     let cluster = start_test_cluster(3).await;
     let old = cluster.leader().await.unwrap();
     let lease = cluster.agent(old).unwrap().lease("a").ttl(LONG).acquire().await.unwrap();
@@ -85,8 +85,7 @@ async fn killed_agent_releases_nothing_until_it_is_restarted() {
     assert_eq!(leader.holder("a").await.unwrap().unwrap().token, lease.token());
 
     let restarted = cluster.restart(old).await.unwrap();
-    let next = timeout(PATIENCE, restarted.acquire("a")).await.unwrap().unwrap();
-    assert!(next.token() > lease.token());
+    assert_eq!(restarted.holder("a").await.unwrap().unwrap().token, lease.token());
     cluster.shutdown().await;
 }
 

@@ -69,7 +69,6 @@ const RULES: &[Rule] = &[
                 "polls tokio's tasks for a simulation inside of a runtime",
             ),
             ("src/runtime/kill_timer/linux.rs", "owns the timer of the watchdogs"),
-            ("src/runtime/kept_lock.rs", "keeps file locks until a lease has expired"),
             ("crates/leasehold-cli/src/standard_error.rs", "the thread that may wait for a reader"),
             (
                 "crates/leasehold-cli/src/commands/chaos/harness/",

@@ -51,7 +51,8 @@ def test_killed_agent_releases_nothing_and_can_restart(leasehold_cluster: TestCl
     assert not lease.owned() and witness.holder("x").token == lease.token
     restarted = leasehold_cluster.restart(victim)
     assert restarted is leasehold_cluster.agent(victim)
-    with restarted.lock("x", blocking_timeout=PATIENCE) as again:
+    assert restarted.holder("x").token == lease.token
+    with restarted.lock("y", blocking_timeout=PATIENCE) as again:
         assert again.token > lease.token
 
 

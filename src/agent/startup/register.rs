@@ -1,26 +1,23 @@
 //! Phase 7: makes the node a member, and waits until it can acquire leases. `membership/registration.rs` talks to the leader.
 
-use std::{convert::identity, sync::Arc, time::Duration};
+mod earlier_leases;
+
+use std::{convert::identity, sync::Arc};
 
 use futures_util::{FutureExt as _, future::join};
 
+use self::earlier_leases::FoundLeases;
 use super::{StartFailure, Startup, find_cluster::FoundCluster};
 use crate::{
     agent::{
-        earlier_guards::EarlierGuards,
         forming::{belonging::protocol::Event, driver::Data},
         membership::registration::RegistrationError,
         node::Node,
     },
     error::StartError,
     lease::WillExecutor,
-    rpc::{Call, RequestError},
     runtime::{self, injected_bug::injected},
-    types::{LeaseId, limits::RENEW_MAX},
 };
-
-/// The timeout of each request that ends the leases of the last start.
-const EXPIRE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(
     startup: &Startup,
@@ -28,38 +25,31 @@ pub(super) async fn run(
     cluster: &FoundCluster,
 ) -> Result<(), StartFailure> {
     *runtime::lock(&startup.live.latest_node) = Arc::downgrade(node);
-    if let Some(store) = &startup.identity_store {
-        startup.live.renewer.set_lock(store.kept_lock());
-    }
 
     runtime::race(become_member(startup, node, cluster), identity)
         .or(node.lifecycle().wait_until_stopped(), |reason| Err(StartError::StoppedItself { reason }.into()))
         .or(node.wait_until_cluster_is_lost(), Err)
         .await?;
 
+    injected!(LastStartNotExpired => {
+        startup.tasks.spawn(node.clone().keep_registered());
+        return Ok(());
+    });
+    injected!(LateExpiryOfLastStart => startup.tasks.spawn(crate::agent::simulated::expire_leases_late(node.clone())));
     let mut executor = will_executor(startup, node);
     executor.start().await;
     startup.tasks.spawn(join(node.clone().keep_registered(), executor.run()).map(drop));
 
-    // Before the program can acquire anything, so that only guards of earlier starts are recorded.
-    if startup.identity_store.is_some()
-        && let Err(error) = EarlierGuards::record(node).await
-    {
-        tracing::warn!(%error, "a guard of this agent's last process refuses writers until the end of its ttl");
-    }
-
-    // Leases may end early only if their process has certainly ended (rule L1).
-    if startup.identity_store.as_ref().is_some_and(|store| store.last_start().has_ended) {
-        injected!(LastStartNotExpired => return Ok(()));
-        injected!(LateExpiryOfLastStart => startup.tasks.spawn(crate::agent::simulated::expire_leases_late(node.clone())));
-        match expire_leases_of_last_start(node).await {
-            Ok(0) => {}
-            Ok(leases) => tracing::info!(leases, "the leases of this agent's last process end now"),
+    // Before the program can acquire anything, so that only the leases of earlier starts are recorded.
+    if startup.identity_store.is_some() {
+        match FoundLeases::record(node).await {
+            Ok(found) => startup.live.renewer.set_earlier_leases(found.map(|found| Arc::new(found) as _)),
             Err(error) => {
-                tracing::warn!(%error, "the leases of this agent's last process last until the end of their ttl");
+                tracing::warn!(%error, "a lease from before this start refuses requests until the end of its ttl");
             }
         }
     }
+
     // Its storage may have failed meanwhile.
     node.lifecycle().stop_reason().map_or(Ok(()), |reason| Err(StartError::StoppedItself { reason }.into()))
 }
@@ -122,19 +112,4 @@ async fn wait_until_ready(node: &Node) {
         node.replica().wait_for_applied(index + 1).await;
     }
     node.consensus().watch_leadership().wait_for(|now| now.leader.is_some()).await;
-}
-
-/// Expires the leases and waiters of this member's last start, whose process has ended. Guards stay, because another process may
-/// have them. Returns the number of the others.
-///
-/// Call this before the node acquires any lease. The requests name lease ids, so a late one can't end a newer lease.
-async fn expire_leases_of_last_start(node: &Node) -> Result<usize, RequestError> {
-    let leader = node.router().leader();
-    let within = EXPIRE_TIMEOUT + 4 * node.consensus().commit_delay();
-    leader.catch_up(within).await?;
-    let leases: Vec<LeaseId> = node.replica().read().table().lease_ids_of(node.id()).collect();
-    for leases in leases.chunks(RENEW_MAX) {
-        leader.call(&Call::expire_now(leases.to_vec()), within).await?;
-    }
-    Ok(leases.len())
 }

@@ -123,7 +123,7 @@ pub fn l4(history: &History) -> Vec<Violation> {
                 let in_background = history.last_renewals.get(&id).copied();
                 let last =
                     renewed.map(|call| call.called).chain(in_background).fold(*requested_at, Duration::max);
-                // An agent that is back ends the leases of its last process.
+                // A will ends the leases of its process.
                 if at < last + *ttl && history.end_of_requester(id).is_none_or(|end| end > at) {
                     let text = format!(
                         "the lease on {name} with token {token} {early_end} {:?} after its last renewal, its ttl is {ttl:?}",

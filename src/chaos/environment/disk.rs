@@ -179,8 +179,6 @@ struct DiskState {
     files: u64,
     /// Whether it is a copy with which no member has started yet.
     is_unchecked_copy: bool,
-    /// How often the machine was switched on.
-    boots: u64,
     /// The number of the current opening.
     opening: u64,
     faults: ActiveFaults,
@@ -210,7 +208,6 @@ impl SimDisk {
             last_start: LastStart::default(),
             files: 0,
             is_unchecked_copy: false,
-            boots: 1,
             opening: 0,
             faults: ActiveFaults::default(),
             latency,
@@ -255,8 +252,7 @@ impl SimDisk {
     /// Cuts the power: drops calls of the cache.
     pub(crate) fn cut_power(&self) {
         let mut state = self.state();
-        let DiskState { device, cache, faults, rng, boots, .. } = &mut *state;
-        *boots += 1;
+        let DiskState { device, cache, faults, rng, .. } = &mut *state;
         let calls = cache.len();
         let whole = rng.below(calls as u64 + 1);
         let mut survived = 0;
@@ -346,7 +342,7 @@ impl SimDisk {
     pub(super) fn save_version(&self, version: u8) -> io::Result<bool> {
         let is_new = self.version() < version;
         if is_new {
-            self.change_identity(|old, _| IdentityFile { version, ..old }).map_err(io::Error::other)?;
+            self.change_identity(|old| IdentityFile { version, ..old }).map_err(io::Error::other)?;
         }
         Ok(is_new)
     }
@@ -378,21 +374,21 @@ impl SimDisk {
             Some(identity) => identity,
             None => state.write_identity(IdentityFile::new(StoredIdentity::new(new_node_id, name))),
         };
-        state.last_start = content.last_start(&file, Some(&state.boot()));
+        state.last_start = content.last_start(&file);
         content.identity
     }
 
     /// Changes the content of the identity file.
     fn change_identity(
         &self,
-        change: impl FnOnce(IdentityFile, String) -> IdentityFile,
+        change: impl FnOnce(IdentityFile) -> IdentityFile,
     ) -> Result<SimIdentityFile, StorageError> {
         let written = {
             let mut state = self.state();
             let old = state.identity.as_ref().map(|identity| identity.content.clone());
             match (state.write_fails(), old) {
                 (None, Some(old)) => {
-                    let new = change(old, state.boot());
+                    let new = change(old);
                     Ok(state.write_identity(new))
                 }
                 (error, _) => Err(error.unwrap_or_else(closed_error)),
@@ -487,7 +483,7 @@ impl SimDisk {
 
 impl IdentityStore for SimDisk {
     fn save_identity(&self, identity: &StoredIdentity) -> Result<(), StorageError> {
-        self.change_identity(|old, _| IdentityFile { identity: identity.clone(), ..old }).map(drop)
+        self.change_identity(|old| IdentityFile { identity: identity.clone(), ..old }).map(drop)
     }
 
     fn last_start(&self) -> LastStart {
@@ -495,7 +491,7 @@ impl IdentityStore for SimDisk {
     }
 
     fn next_start_number(&self) -> Result<u64, StorageError> {
-        let new = self.change_identity(|old, boot| old.next_start(Some(boot)))?;
+        let new = self.change_identity(IdentityFile::next_start)?;
         self.state().is_unchecked_copy = false;
         Ok(new.content.start_number)
     }
@@ -512,11 +508,6 @@ impl DiskState {
         let file = self.create_file();
         let content = IdentityFile { file: file.clone(), ..content };
         self.identity.insert(SimIdentityFile { content, file }).clone()
-    }
-
-    /// The present boot of the machine.
-    fn boot(&self) -> String {
-        format!("{}-{}", self.agent, self.boots)
     }
 
     fn span(&mut self, (least, most): (Duration, Duration)) -> Duration {

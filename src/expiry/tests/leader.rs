@@ -124,17 +124,15 @@ fn lease_of_an_ended_process_expires_now_but_its_lock_delay_does_not() {
 
 #[test]
 fn only_a_lease_that_ends_with_its_process_has_that_cause() {
-    let (mut d, guard) = (leader(), id(3).marked(true));
+    let mut d = leader();
     d.start(id(2), token(8), TTL, at(1_000));
-    d.start(guard, token(9), TTL, at(1_000));
     d.expire_now(&id(1), at(1_001));
-    d.expire_now(&guard, at(1_001));
-    assert_eq!(expired(&mut d, at(1_001)), [id(1), guard]);
+    assert_eq!(expired(&mut d, at(1_001)), [id(1)]);
 
     // The cause outlasts a failed proposal.
     d.retry_expiry(&[id(1)], at(1_002));
-    let causes = [id(1), id(2), guard].map(|id| d.cause(&id));
-    assert_eq!(causes, [ExpiryCause::ProcessEnded, ExpiryCause::Silent, ExpiryCause::Silent]);
+    let causes = [id(1), id(2)].map(|id| d.cause(&id));
+    assert_eq!(causes, [ExpiryCause::ProcessEnded, ExpiryCause::Silent]);
 }
 
 /// After a restart of all agents, the expiry of one agent's lease can overtake that of another agent's waiter.

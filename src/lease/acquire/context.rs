@@ -9,7 +9,6 @@ use crate::{
     expiry::holder::HolderExpiry,
     lease::{
         cancel_on_drop::QueuedCancels,
-        cluster::HeartbeatRecorder,
         command_queue::CommandQueue,
         grant_polls::GrantPolls,
         renewer::Renewer,
@@ -27,7 +26,6 @@ pub(crate) struct LeaseContext {
     pub(in crate::lease) queue: Arc<CommandQueue>,
     pub(in crate::lease) queued_cancels: QueuedCancels,
     pub(in crate::lease) grant_polls: GrantPolls,
-    pub(in crate::lease) heartbeat_recorder: OnceLock<HeartbeatRecorder>,
     /// Only for an agent or client of a test cluster.
     pub(in crate::lease) watchdogs: OnceLock<Arc<Watchdogs>>,
 }
@@ -41,7 +39,6 @@ impl LeaseContext {
             queue,
             queued_cancels: QueuedCancels::default(),
             grant_polls: GrantPolls::default(),
-            heartbeat_recorder: OnceLock::new(),
             watchdogs: OnceLock::new(),
         })
     }
@@ -59,7 +56,7 @@ impl LeaseContext {
         let Some(timer) = kill_timer else { return Some(Arc::new(LeaseState::new(clock, expiry))) };
 
         let description = format!("the lease on {name:?}");
-        let state = LeaseState::with_watchdog(clock, expiry, timer, description, self.renewer.file_lock());
+        let state = LeaseState::with_watchdog(clock, expiry, timer, description);
         state.check().ok()?;
 
         let state = Arc::new(state);

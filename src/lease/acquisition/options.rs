@@ -9,6 +9,7 @@ use crate::{
 };
 
 /// What the cluster is asked for. Every attempt sends the same values.
+#[derive(Clone)]
 pub(in crate::lease) struct RequestOptions {
     /// With a set, its first name.
     pub(in crate::lease) name: Name,
@@ -25,6 +26,7 @@ pub(in crate::lease) struct RequestOptions {
 }
 
 /// How this process treats the lease after the grant.
+#[derive(Clone)]
 pub(in crate::lease) struct HolderOptions {
     pub(in crate::lease) policy: RenewalPolicy,
     /// Whether the lease is for a `LeaseGuard`. Its lease ids [say so](crate::types::LeaseId::is_guard).

@@ -12,20 +12,10 @@
 //! A lease that is *left to expire* ends in this process, but the cluster keeps it until its ttl has run out, because
 //! its work may still run.
 //!
-//! A restart must not cut that time short. An agent that starts and finds the file lock of its data directory free
-//! concludes that the last process has ended, and lets the leases of that process expire at once. Say that agent a is
-//! shut down while its program still writes under "job", and a new process starts with the same directory. With a free
-//! lock, b could get "job" during that write. **So the file lock is kept until the deadline of each lease that is left
-//! to expire** (rule L1).
-//!
-//! The lease of a `LeaseGuard` is meant to outlive its agent or client, and no start ends it. So it needs no wait, no
-//! warning and no lock.
+//! The lease of a `LeaseGuard` is meant to outlive its agent or client. So it needs no wait and no warning.
 
 use std::{
-    sync::{
-        Arc, Weak,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::atomic::{AtomicUsize, Ordering},
     time::Duration,
 };
 
@@ -36,7 +26,7 @@ use crate::{
     expiry::holder::LossReason,
     lease::{LeaseState, RELEASE_WAIT, pending_releases::PendingReleases},
     rpc::Call,
-    runtime::{self, KeptLock, Stopwatch, Tasks, lock},
+    runtime::{self, Stopwatch, Tasks},
     state_machine::Outcome,
     types::{LeaseId, Name},
 };
@@ -47,49 +37,28 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(10);
 const LOGGED_NAMES_MAX: usize = 10;
 
 impl Renewer {
-    /// Names the file lock of this agent or client.
-    pub(crate) fn set_lock(&self, file_lock: Weak<KeptLock>) {
-        *lock(&self.file_lock) = file_lock;
-    }
-
-    pub(in crate::lease) fn file_lock(&self) -> Option<Arc<KeptLock>> {
-        lock(&self.file_lock).upgrade()
-    }
-
     /// How long the cluster keeps a lease that is not released.
     fn time_to_expiry(&self, lease: &LeaseState) -> Duration {
         lease.held_until().since(self.clock.now())
     }
 
-    fn keep_lock(&self, id: &LeaseId, lease: &LeaseState) {
-        self.will_slots.keep_until(id, lease.held_until());
-
-        let left = self.time_to_expiry(lease);
-        if let Some(file_lock) = self.file_lock()
-            && !left.is_zero()
-            && !id.is_guard()
-        {
-            file_lock.keep_for(left);
-        }
-    }
-
     /// Forgets a lease that its owner has dropped without a release.
     pub(in crate::lease) fn forget_unreleased(&self, id: &LeaseId) {
-        // Locked until the end, so that a stop doesn't free the file lock in between.
+        // Locked until the end, so that no sweep frees its place in the will in between.
         let mut state = self.lock();
         if let Some((_, lease)) = state.remove(id).as_ref().and_then(RenewalEntry::lease) {
-            self.keep_lock(id, &lease);
+            self.will_slots.keep_until(id, lease.held_until());
         }
     }
 
     /// Ends a lease in this process, and sends no release.
     pub(in crate::lease) fn leave_to_expire(&self, id: &LeaseId, lease: &LeaseState, reason: LossReason) {
-        // Locked until the end, so that a stop doesn't free the file lock in between.
+        // Locked until the end, so that no sweep frees its place in the will in between.
         let mut state = self.lock();
         // In this order, because the removal would take this end for a loss.
         state.remove(id);
         lease.end(reason);
-        self.keep_lock(id, lease);
+        self.will_slots.keep_until(id, lease.held_until());
         drop(state);
 
         lease.warn_of_watchdog();
@@ -263,10 +232,9 @@ impl Renewer {
         };
         self.flush_losses();
 
-        // An armed watchdog keeps the lock by itself, until the program gives the lease up or is killed.
         for (id, entry) in old.entries.iter() {
-            if let Some((_, lease)) = entry.lease().filter(|(_, lease)| !lease.is_armed()) {
-                self.keep_lock(id, &lease);
+            if let Some((_, lease)) = entry.lease() {
+                self.will_slots.keep_until(id, lease.held_until());
             }
         }
     }

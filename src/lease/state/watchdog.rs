@@ -17,22 +17,16 @@ use crate::{
         holder::{HolderExpiry, LossReason},
         watchdog::{WATCHDOG_TTL_MIN, until_loss},
     },
-    runtime::{Alarm, KeptLock, KillTimer, clock::Clock, lock},
+    runtime::{Alarm, KillTimer, clock::Clock, lock},
     types::text,
 };
 
 pub(super) struct Watchdog {
     timer: KillTimer,
     /// `None` once the program has given the lease up.
-    armed: Option<Armed>,
+    armed: Option<Alarm>,
     /// What the log calls the lease, until its loss is reported.
     unreported: Option<String>,
-}
-
-struct Armed {
-    alarm: Alarm,
-    /// Without this lock, a successor on this machine would take the process for dead, and expire the lease at once.
-    _file_lock: Option<Arc<KeptLock>>,
 }
 
 /// The timer for the watchdog of a lease with this clock and ttl. Fails if the watchdog couldn't keep its promise.
@@ -101,15 +95,13 @@ impl LeaseState {
         expiry: HolderExpiry,
         timer: KillTimer,
         description: String,
-        file_lock: Option<Arc<KeptLock>>,
     ) -> Self {
         let mut expiry = expiry.with_watchdog();
         if expiry.check(clock.now()).is_err() {
             return Self::new(clock, expiry);
         }
 
-        let alarm = timer.arm(|| time_to_kill(&expiry, &*clock));
-        let armed = Some(Armed { alarm, _file_lock: file_lock });
+        let armed = Some(timer.arm(|| time_to_kill(&expiry, &*clock)));
         let watchdog = Box::new(Mutex::new(Watchdog { timer, armed, unreported: Some(description) }));
         let observers = Observers { watchdog: Some(watchdog), ..Observers::default() };
         Self::with_observers(clock, expiry, Some(Arc::new(observers)))
@@ -140,9 +132,9 @@ impl LeaseState {
     pub(super) fn postpone_kill(&self, inner: &Inner) {
         if let Some(watchdog) = inner.watchdog()
             && inner.expiry.end_reason().is_none()
-            && let Some(armed) = &mut lock(watchdog).armed
+            && let Some(alarm) = &mut lock(watchdog).armed
         {
-            armed.alarm.postpone(|| time_to_kill(&inner.expiry, self.clock()));
+            alarm.postpone(|| time_to_kill(&inner.expiry, self.clock()));
         }
     }
 

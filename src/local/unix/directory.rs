@@ -7,8 +7,6 @@
 //! | `endpoint` | one line: the port, or 0 while the server starts; the cluster id; the secret; the server's network, if it is known |
 //! | `waiting.lock` | each client that can't reach the server's network has a shared lock on it |
 //! | `reserve-0` … | space for a start on a full disk |
-//! | `commands` | exists while a lease may belong to a command, which can outlive its client |
-//! | `heartbeats` | the times of the last heartbeats of write leases |
 //! | `data/` | the agent's data directory |
 //! | `server.log` | the error with which the last server process has ended |
 //!
@@ -40,10 +38,8 @@ use crate::{
 const IN_HOME: &str = ".local/state/leasehold";
 /// Where release 0.1.8 had the directory of a user without a home directory.
 const WITHOUT_HOME: &str = "/var/tmp";
-const COMMANDS_MARK: &str = "commands";
 pub(super) const DATA: &str = "data";
 const ENDPOINT: &str = "endpoint";
-const HEARTBEATS: &str = "heartbeats";
 pub(super) const SERVER_LOCK: &str = "server.lock";
 const WAITING_LOCK: &str = "waiting.lock";
 /// No more than this is read of a file.
@@ -158,7 +154,7 @@ impl Directory {
 
     /// The entries that the cluster needs. A directory that the user has chosen may have others, too.
     pub(super) fn entries(&self) -> impl Iterator<Item = PathBuf> {
-        let names = [COMMANDS_MARK, DATA, ENDPOINT, HEARTBEATS, SERVER_LOCK, WAITING_LOCK];
+        let names = [DATA, ENDPOINT, SERVER_LOCK, WAITING_LOCK];
         names.map(|name| self.path.join(name)).into_iter().chain(reserve::parts(&self.path))
     }
 
@@ -202,26 +198,6 @@ impl Directory {
     pub(super) fn has_waiting_client(&self) -> bool {
         let is_free = File::open(self.path.join(WAITING_LOCK)).and_then(|lock| is_granted(lock.try_lock()));
         is_free.is_ok_and(|is_free| !is_free)
-    }
-
-    pub(super) fn commands_mark(&self) -> PathBuf {
-        self.path.join(COMMANDS_MARK)
-    }
-
-    pub(super) fn create_commands_mark(&self) -> io::Result<()> {
-        self.open_to_write(COMMANDS_MARK, false).map(drop)
-    }
-
-    pub(super) fn open_heartbeats(&self) -> io::Result<File> {
-        self.open_to_write(HEARTBEATS, false)
-    }
-
-    /// Empty if the file doesn't exist.
-    pub(super) fn read_heartbeats(&self) -> io::Result<Vec<u8>> {
-        match fs::read(self.path.join(HEARTBEATS)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-            result => result,
-        }
     }
 
     pub(super) fn data_dir(&self) -> PathBuf {

@@ -4,6 +4,7 @@ use std::{
     io,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
+    sync::Arc,
     time::Duration,
 };
 
@@ -11,14 +12,13 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 
 use super::{
     directory::{Directory, Endpoint},
-    heartbeats::Heartbeats,
     reserve::is_disk_full,
     server::Server,
 };
 use crate::{
+    lease::EarlierLeases,
     local::{LocalError, SERVER_COMMAND},
     runtime::{self, Spawner},
-    state_machine::LeaseRecord,
     types::user,
 };
 
@@ -42,35 +42,9 @@ impl Launcher {
         Self { directory, program, hosted: None, exit: None }
     }
 
-    /// Starts the server in this process if none runs, and ends its leases. The caller must have locked the directory
-    /// exclusively, which proves that their holders have ended.
-    ///
-    /// Each start begins their ttl again. So without this they would never end, if all programs run for a shorter time.
-    ///
-    /// The command of a `leasehold run` that was killed has no lock, and goes on for its grace period. So if there may be one, the
-    /// leases last for their ttl. The user of a guard has no lock either, so a guard ends only if it has expired.
-    pub(super) async fn host_without_leases(&mut self) -> Result<(), LocalError> {
-        if let Some(server) = Server::start(&self.directory).await? {
-            let mark = self.directory.commands_mark();
-            if mark.try_exists().is_ok_and(|exists| !exists) {
-                let heartbeats =
-                    Heartbeats::read(&self.directory).map_err(|error| self.directory.fault(error))?;
-                let has_ended =
-                    |lease: &LeaseRecord| !lease.lease_id.is_guard() || heartbeats.has_expired(lease);
-                server.agent().expire_leases(has_ended).await;
-            } else if server.agent().has_no_deadlines_at_all().await {
-                // If it stays, later leases only last longer.
-                let _ = std::fs::remove_file(mark);
-            }
-            self.host(server)?;
-        }
-        Ok(())
-    }
-
-    fn host(&mut self, mut server: Server) -> Result<(), LocalError> {
-        server.publish(&self.directory)?;
-        self.hosted = Some(server);
-        Ok(())
+    /// Those of a server in this process. One in another process runs until they have expired.
+    pub(super) fn earlier_leases(&self) -> Option<Arc<dyn EarlierLeases>> {
+        self.hosted.as_ref()?.agent().earlier_leases()
     }
 
     /// Waits until a server is ready, and starts one if none runs.
@@ -95,8 +69,9 @@ impl Launcher {
                         directory.agent_error(format!("can't start {}: {error}", user(program.display())))
                     })?;
                     self.exit = Some(reap(child));
-                } else if let Some(server) = Server::start(&directory).await? {
-                    self.host(server)?;
+                } else if let Some(mut server) = Server::start(&directory).await? {
+                    server.publish(&directory)?;
+                    self.hosted = Some(server);
                     continue;
                 }
             }

@@ -7,7 +7,6 @@
 //! | `claims.rs` | locks that survive the deletion of the directory |
 //! | `server.rs` | runs the agent |
 //! | `launcher.rs` | finds the server, or starts one |
-//! | `heartbeats.rs` | tells a start which guards of write leases have expired |
 //! | `network.rs` | a server that a sandbox has started in a network of its own |
 //! | `reserve.rs` | space for a start on a full disk |
 //! | `cleaners.rs` | keeps cleaners of old files from taking a part of the directory |
@@ -32,7 +31,6 @@ mod directory;
 #[cfg(feature = "test-support")]
 #[path = "tests/fuzz.rs"]
 pub(crate) mod fuzz;
-mod heartbeats;
 mod host_directories;
 mod launcher;
 mod machine;

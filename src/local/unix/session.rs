@@ -12,8 +12,8 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 
 use super::{
+    claims::Claim,
     directory::{Directory, Endpoint},
-    heartbeats::Heartbeats,
     launcher::{Launcher, PAUSE},
     network::{is_elsewhere, wait_for_end},
     server::MEMBER_ADDRESS,
@@ -22,9 +22,10 @@ use crate::{
     client::Client,
     config::ConfigError,
     error::ConnectError,
+    lease::Renewer,
     local::{Local, LocalError},
     runtime::{
-        self, Either, HostSettings, KeptLock,
+        self, Either, HostSettings,
         clock::{Clock as _, SystemClock},
         file_system::is_granted,
         lock, watch,
@@ -33,7 +34,7 @@ use crate::{
         CallError, ConnectionClass, Handler, LocalIdentity, Method, Payload, Peer, Security, TcpSettings,
         TcpTransport, Transport, error::NoResponseReason,
     },
-    types::{AgentName, ClusterId, Token},
+    types::{AgentName, ClusterId},
 };
 
 /// How long connecting may take.
@@ -50,9 +51,8 @@ struct Session {
     cluster: ClusterId,
     port: watch::Sender<u16>,
     call_failed: Notify,
-    /// The shared lock on the directory, and the claim of the cluster. Leases keep them, until the client is closed. A lease
-    /// that is left to expire keeps them for longer.
-    locks: Mutex<Option<Arc<KeptLock>>>,
+    /// The shared lock on the directory, and the claim of the cluster. They last until the client is closed.
+    locks: Mutex<Option<(Arc<File>, Claim)>>,
 }
 
 /// See [`Local::connect`](crate::local::Local::connect).
@@ -70,12 +70,10 @@ pub(in crate::local) async fn connect(
     AgentName::new(&name)
         .map_err(|error| ConnectError::Config(ConfigError { faults: vec![error.into()] }))?;
     let directory = Directory::prepare(directory).await?;
-    let may_host = program.is_none();
     let mut launcher = Launcher::new(directory.clone(), program);
     let begin = SystemClock.now();
     let connected = loop {
-        let entered =
-            runtime::timeout(CONNECT_TIMEOUT, enter(&directory, &mut launcher, may_host, &name, host)).await;
+        let entered = runtime::timeout(CONNECT_TIMEOUT, enter(&directory, &mut launcher, &name, host)).await;
         let result =
             entered.unwrap_or_else(|_| Err(LocalError::NoAnswer { path: directory.path().to_owned() }));
         // Now this client has no lock on the directory, so it doesn't keep that server running.
@@ -89,12 +87,15 @@ pub(in crate::local) async fn connect(
     };
     match connected {
         Ok((client, session)) => {
-            client.set_lock(lock(&session.locks).as_ref().map(Arc::downgrade).unwrap_or_default());
-            let record = heartbeat_recorder(session.clone(), directory.clone());
-            client.set_heartbeat_recorder(Box::new(record));
+            let renewer = client.renewer().clone();
+            renewer.set_earlier_leases(launcher.earlier_leases());
             let tasks = client.tasks().clone();
             client.tasks().spawn_with_cleanup(async move {
-                runtime::select2(tasks.stopping(), keep_server(&session, &directory, &mut launcher)).await;
+                runtime::select2(
+                    tasks.stopping(),
+                    keep_server(&session, &directory, &mut launcher, &renewer),
+                )
+                .await;
                 launcher.stop().await;
                 *lock(&session.locks) = None;
             });
@@ -107,39 +108,17 @@ pub(in crate::local) async fn connect(
     }
 }
 
-/// The function that stores the heartbeats of a client's guards.
-fn heartbeat_recorder(session: Arc<Session>, directory: Directory) -> impl Fn(Token) -> crate::Result<()> {
-    move |token| {
-        let fault =
-            |cause: &str| directory.fault(format!("can't record the heartbeat of a write lease: {cause}"));
-        // Without the locks, a start may have read the file already.
-        let _locks = lock(&session.locks).clone().ok_or_else(|| fault("the client was closed"))?;
-        // A lack of files or of space may pass before the guard expires.
-        Heartbeats::record(&directory, token).map_err(|error| crate::Error::Other {
-            error: Box::new(fault(&error.to_string())),
-            is_retryable: true,
-        })
-    }
-}
-
 /// Locks the directory as one of its users, and connects.
 async fn enter(
     directory: &Directory,
     launcher: &mut Launcher,
-    may_host: bool,
     name: &str,
     host: HostSettings,
 ) -> Result<(Client, Arc<Session>), LocalError> {
     let fault = |error| directory.fault(error);
     let users = Arc::new(directory.open().map_err(fault)?);
-    if may_host && is_granted(users.try_lock()).map_err(fault)? {
-        launcher.host_without_leases().await?;
-    }
     while !is_granted(users.try_lock_shared()).map_err(fault)? {
         runtime::sleep(PAUSE).await;
-    }
-    if !may_host {
-        directory.create_commands_mark().map_err(fault)?;
     }
     let begin = SystemClock.now();
     loop {
@@ -171,7 +150,7 @@ async fn attempt(
         cluster,
         port: watch::Sender::new(port),
         call_failed: Notify::new(),
-        locks: Mutex::new(Some(KeptLock::new((users.clone(), claim)))),
+        locks: Mutex::new(Some((users.clone(), claim))),
     });
     let shared = session.clone();
     let security = Security { secret: Some(secret), ..Security::default() }.for_identity(name);
@@ -206,7 +185,7 @@ fn reachable(directory: &Directory, endpoint: Endpoint) -> Result<Endpoint, Loca
 }
 
 /// Looks for the server after each failed or late call. Runs until it is dropped.
-async fn keep_server(session: &Session, directory: &Directory, launcher: &mut Launcher) {
+async fn keep_server(session: &Session, directory: &Directory, launcher: &mut Launcher, renewer: &Renewer) {
     let mut last_error = None;
     loop {
         session.call_failed.notified().await;
@@ -221,6 +200,7 @@ async fn keep_server(session: &Session, directory: &Directory, launcher: &mut La
         };
         match found.and_then(|endpoint| reachable(directory, endpoint)) {
             Ok(endpoint) => {
+                renewer.set_earlier_leases(launcher.earlier_leases());
                 session.port.send_if_modified(|port| std::mem::replace(port, endpoint.port) != endpoint.port);
                 last_error = None;
                 runtime::sleep(PAUSE).await;

@@ -340,16 +340,15 @@ fn copied_data_dir_is_recognized_until_it_is_accepted() {
     copy_dir(&path, &copy);
     fs::rename(&path, folder.path().join("renamed")).unwrap();
     let renamed = open(&folder.path().join("renamed"));
-    let has_ended = cfg!(any(target_os = "linux", target_os = "macos"));
-    assert_eq!(renamed.last_start(), LastStart { number, is_copy: false, has_ended });
+    assert_eq!(renamed.last_start(), LastStart { number, is_copy: false });
     assert!(renamed.next_start_number().unwrap() > number);
 
     let copied = open(&copy);
-    assert_eq!(copied.last_start(), LastStart { number, is_copy: true, has_ended: false });
+    assert_eq!(copied.last_start(), LastStart { number, is_copy: true });
     copied.accept_copy().unwrap();
     drop(copied);
     let accepted = open(&copy);
-    assert_eq!(accepted.last_start(), LastStart { number, is_copy: false, has_ended: false });
+    assert_eq!(accepted.last_start(), LastStart { number, is_copy: false });
 
     // A new member begins without the old log, which is kept.
     let old_content = accepted.begin_new_member(NodeId::from_bits(2), &agent).unwrap();

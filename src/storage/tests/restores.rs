@@ -72,9 +72,7 @@ impl Disk {
     async fn is_copy(&self) -> bool {
         let (directory, journal) = self.open();
         journal.close().await.unwrap();
-        let last_start = directory.last_start();
-        assert!(!(last_start.is_copy && last_start.has_ended));
-        last_start.is_copy
+        directory.last_start().is_copy
     }
 }
 

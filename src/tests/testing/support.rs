@@ -94,8 +94,6 @@ fn texts(bytes: &[u8]) {
         Some((5, rest)) => crate::local::fuzz::host_line(rest),
         #[cfg(all(feature = "tls", any(target_os = "linux", target_vendor = "apple")))]
         Some((6, rest)) => crate::local::fuzz::endpoint_file(&String::from_utf8_lossy(rest)),
-        #[cfg(all(feature = "tls", any(target_os = "linux", target_vendor = "apple")))]
-        Some((7, rest)) => crate::local::fuzz::heartbeats_file(rest),
         Some((8, rest)) => write_lease::fuzz::token_file(rest),
         #[cfg(feature = "http")]
         Some((9, rest)) => crate::http::fuzz::request_part(rest),

@@ -86,7 +86,9 @@ use crate::{
         watch,
     },
     types::{Drift, Token, limits::TTL_MAX},
-    write_lease::{BuiltIn, LeaseGuard, LocalLease, RaftLease, StoreLease, WriteLease, WriteLeaseProvider as _},
+    write_lease::{
+        BuiltIn, LeaseGuard, LocalLease, RaftLease, StoreLease, WriteLease, WriteLeaseProvider as _,
+    },
 };
 
 /// Access to a resource with many readers and one writer: read-only, or read-write with a [`WriteLease`].
@@ -397,7 +399,7 @@ impl Access {
         }
         let lease_state = Arc::new(match kill_timer {
             Some(timer) => {
-                LeaseState::with_watchdog(clock, expiry, timer, format!("the write guard of {lease:?}"), None)
+                LeaseState::with_watchdog(clock, expiry, timer, format!("the write guard of {lease:?}"))
             }
             None => LeaseState::new(clock, expiry),
         });
@@ -542,7 +544,8 @@ impl WriteAttempt<'_> {
             guard.lease_state().disarm();
             guard.end(LossReason::AccessClosed);
         }
-        HeartbeatTask { lease: lease.clone(), guard: guard.clone(), backing, is_kept: kept.is_some() }.spawn(runtime, done);
+        HeartbeatTask { lease: lease.clone(), guard: guard.clone(), backing, is_kept: kept.is_some() }
+            .spawn(runtime, done);
         let guard = WriteGuard::new(guard, raft_lease, lease, kept);
         if closed { Err(AccessError::Closed.into()) } else { Ok(guard) }
     }

@@ -11,11 +11,10 @@ use leasehold::{
     ClusterHandle, Lease,
     errors::{StartError, StorageError},
     local::Local,
-    time::{Clock as _, SystemClock},
 };
 use tokio::runtime::Builder;
 
-use crate::cluster::fixture::{Cluster, wait_until, with_timeout};
+use crate::cluster::fixture::{Cluster, with_timeout};
 
 const LONG: Duration = Duration::from_secs(3_600);
 
@@ -61,7 +60,7 @@ fn restart_on_the_data_directory_does_not_end_the_lease_of_unfinished_work() {
             agent.shutdown().await;
             assert!(lease.is_none_or(|lease| lease.check().is_err()));
         });
-        assert!(is_locked(&cluster.data_dir(0).unwrap().join("lock")), "{unfinished:?}");
+        assert!(!is_locked(&cluster.data_dir(0).unwrap().join("lock")), "{unfinished:?}");
         runtime().block_on(async {
             for _ in 0..2 {
                 let successor = cluster.builder(0).start().await.unwrap();
@@ -88,42 +87,6 @@ async fn next_client_of_the_local_cluster_does_not_end_the_lease_of_unfinished_w
         assert!(successor.holder("job").await.unwrap().is_some(), "{unfinished:?}");
         successor.close().await;
     }
-}
-
-#[tokio::test]
-async fn lock_ends_at_the_deadline_and_is_not_kept_for_released_leases() {
-    let cluster = Cluster::start_durable(1).await;
-    let (agent, lock) = (&cluster.agents[0], cluster.data_dir(0).unwrap().join("lock"));
-    let dropped_in_the_stop = agent.lease("a").ttl(LONG).acquire().await.unwrap();
-    agent.lease("b").ttl(LONG).manual_release().acquire().await.unwrap().release().await.unwrap();
-    drop(agent.lease("c").ttl(LONG).grace_period(LONG).acquire().await.unwrap());
-    let lease = agent.acquire("d").await.unwrap();
-    let deadline = SystemClock.now() + lease.remaining();
-    lease.leave_to_expire();
-    tokio::join!(agent.shutdown(), async move { dropped_in_the_stop.lost().await });
-    wait_until("the end of the lock", || !is_locked(&lock)).await;
-    assert!(SystemClock.now() >= deadline);
-}
-
-#[tokio::test]
-#[cfg(target_os = "linux")]
-async fn armed_watchdog_keeps_the_locks_of_its_agent_and_of_the_local_cluster() {
-    let cluster = Cluster::start_durable(1).await;
-    let lock = cluster.data_dir(0).unwrap().join("lock");
-    let lease = cluster.agents[0].lease("job").ttl(LONG).watchdog().acquire().await.unwrap();
-    cluster.agents[0].shutdown().await;
-    assert!(is_locked(&lock));
-    drop(lease);
-    wait_until("the end of the lock", || !is_locked(&lock)).await;
-
-    let dir = tempfile::tempdir().unwrap();
-    let local = Local::new().directory(dir.path().join("local"));
-    let client = local.clone().connect("first").await.unwrap();
-    let _lease = client.lease("job").ttl(LONG).watchdog().acquire().await.unwrap();
-    client.close().await;
-    let successor = local.connect("second").await.unwrap();
-    assert!(successor.holder("job").await.unwrap().is_some());
-    successor.close().await;
 }
 
 /// A named pipe in place of a file blocks as a hung disk does.

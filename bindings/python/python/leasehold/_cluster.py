@@ -184,9 +184,9 @@ class Cluster:
           process. Give threads that work independently different values.
         - `watchdog`: before anybody else gets the lease, the program has given it up, or this process has been killed.
           For storage that checks no tokens, such as an embedded database.
-        - `ends_with_process`: on Linux, the lease or the place in the queue ends as soon as this process and its forked
-          children have ended, if an agent of this user runs on this machine. All work under it must be in these
-          processes, or be fenced: a subprocess or a statement in a database server could overlap with the next holder.
+        - `ends_with_process`: on Linux, the lease or the place in the queue ends as soon as this process has ended, if
+          an agent of this user runs on this machine. All work under it must be in this process, or be fenced: a child
+          process, a process pool or a statement in a database server could overlap with the next holder.
         - `yield_to`: `True` lets any waiter set `Lease.recalled`. A function lets only the waiters do so for which it
           returns true, as in `lambda waiter: site != "main" and waiter.metadata == b"main"`; the release then hands the
           lease to that waiter's agent or client. Accept only better waiters: equals would take turns for ever. The

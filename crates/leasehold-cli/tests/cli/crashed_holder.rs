@@ -26,7 +26,7 @@ fn holder() {
             .data_dir(Path::new(words[0]));
         let agent = agent.start().await.unwrap();
         println!("\nstarted");
-        if let Ok(lease) = agent.lease("x").ttl(TTL).try_acquire().await {
+        if let Ok(lease) = agent.lease("x").ttl(TTL).ends_with_process().try_acquire().await {
             println!("\nheld {}", lease.token());
             std::future::pending::<()>().await;
         }
@@ -35,7 +35,8 @@ fn holder() {
 }
 
 #[test]
-fn leases_of_a_killed_agent_end_when_it_starts_again() {
+#[cfg(target_os = "linux")]
+fn lease_that_ends_with_its_process_ends_when_it_starts_again() {
     let dir = tempfile::tempdir().unwrap();
     let addresses: [String; 3] = free_addresses();
     let founders = addresses.join(",");
@@ -49,7 +50,9 @@ fn leases_of_a_killed_agent_end_when_it_starts_again() {
         let settings = format!("{} {}", dir.path().join("0").display(), addresses.join(" "));
         let mut program = command(std::env::current_exe().unwrap());
         program.args(["--exact", "crashed_holder::holder", "--nocapture"]).env(HOLDER, settings);
-        let process = Process::spawn(&mut program);
+
+        // The other agents don't see these wills.
+        let process = Process::spawn(program.env("LEASEHOLD_WILL_DIR", dir.path().join("wills")));
         wait_for(text, || process.stdout().contains(text).then_some(()));
         process
     };

@@ -10,7 +10,6 @@
 //! | `node.rs`, `context.rs` | the owner of the parts below, and their shutdown; the layers that they are built on |
 //! | `requests/` | the way of a request: to the leader, or to the local replica |
 //! | `lessor.rs` | renewals and expiry of leases, on the leader |
-//! | `earlier_guards.rs` | the only voter of a cluster waits out its guards from before a restart |
 //! | `handover.rs` | a slow leader makes room for a faster one |
 //! | `relay/` | calls over a cut link go through a third agent |
 //! | `membership/` | joining and leaving a cluster; changes of the membership, on the leader |
@@ -27,7 +26,6 @@ mod builder;
 mod context;
 mod current_node;
 pub mod disaster_recovery;
-mod earlier_guards;
 mod events;
 mod fleet;
 mod forming;

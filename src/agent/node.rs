@@ -1,15 +1,10 @@
 //! [`Node`]: an agent as one member of one cluster. It owns the parts, runs their tasks, and ends them in the right order: when
 //! it fails, leaves or shuts down. `startup/build.rs` creates the parts. None of them knows the node.
 
-use std::{
-    mem::DropGuard,
-    sync::{Arc, OnceLock},
-    time::Duration,
-};
+use std::{mem::DropGuard, sync::Arc, time::Duration};
 
 use super::{
     context::NodeContext,
-    earlier_guards::EarlierGuards,
     events::history::HistoryLog,
     fleet::{older_leases, ttl_limit::TtlLimit},
     forming::{
@@ -56,7 +51,6 @@ pub(crate) struct Node {
     manager: Arc<MembershipManager>,
     registration: Registration,
     driver: Arc<Driver>,
-    earlier_guards: OnceLock<EarlierGuards>,
 }
 
 impl Node {
@@ -78,7 +72,6 @@ impl Node {
             manager,
             registration,
             driver,
-            earlier_guards: OnceLock::new(),
         })
     }
 
@@ -104,10 +97,6 @@ impl Node {
 
     pub(super) fn router(&self) -> &Arc<Router> {
         &self.router
-    }
-
-    pub(super) fn earlier_guards(&self) -> &OnceLock<EarlierGuards> {
-        &self.earlier_guards
     }
 
     pub(super) fn lessor(&self) -> &Lessor {

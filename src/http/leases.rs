@@ -41,8 +41,7 @@
 //!
 //! # Why these leases have another owner
 //!
-//! An agent that was killed lets the leases of its last process expire at once when it starts again, because that process
-//! has certainly ended. The process that holds a lease over HTTP has not. So its owner is not the agent's node id.
+//! The process that holds a lease over HTTP outlives the agent that it has asked. So its owner is not the agent's node id.
 //!
 //! The queue lets a request pass the waiters that wait for its program, and takes the owner's node id for the program unless the
 //! request names one. Here that id would join unrelated callers, and split a caller that uses two agents. So each request names

@@ -3,7 +3,7 @@
 use super::{
     FinalState, LeaseLocation, LeaseRecord, LeaseTable, LeaseView, LockDelay, LockDelayInfo, Waiter,
 };
-use crate::types::{AgentName, LeaseId, Name, NameSet, NodeId, Token};
+use crate::types::{AgentName, LeaseId, Name, NameSet, Token};
 
 /// The state of a lease id.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -179,16 +179,12 @@ impl LeaseTable {
         later.map(|lease| lease.ttl_ms).max().unwrap_or(0)
     }
 
-    /// The ids of the leases and waiters that end with the process of a node: all of its own, except [guards](LeaseId::is_guard).
-    pub(crate) fn lease_ids_of(&self, node: NodeId) -> impl Iterator<Item = LeaseId> + '_ {
+    /// For injected bugs: the ids of the leases and waiters of a node, except [guards](LeaseId::is_guard).
+    #[cfg(feature = "chaos")]
+    pub(crate) fn lease_ids_of(&self, node: crate::types::NodeId) -> impl Iterator<Item = LeaseId> + '_ {
         let leases = self.all_leases().map(|lease| (lease.owner.node, lease.lease_id));
         let waiters = self.all_waiters().map(|waiter| (waiter.owner.node, waiter.lease_id));
         leases.chain(waiters).filter(move |(owner, id)| *owner == node && !id.is_guard()).map(|(_, id)| id)
-    }
-
-    /// The [guards](LeaseId::is_guard) that a node has acquired. It reads the whole table.
-    pub(crate) fn guards_of(&self, node: NodeId) -> impl Iterator<Item = &LeaseRecord> + '_ {
-        self.all_leases().filter(move |lease| lease.owner.node == node && lease.lease_id.is_guard())
     }
 
     /// The number of names that the leases and waiters of an agent have.

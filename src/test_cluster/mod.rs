@@ -378,7 +378,7 @@ impl TestCluster {
     }
 
     /// Starts an agent again with its data, and returns the new one. If it still runs, it is killed first. The leases of the
-    /// killed agent end as soon as the new one is ready, except that a [`LeaseGuard`](crate::write_leases::LeaseGuard) lasts for its ttl.
+    /// killed agent last for their ttl.
     ///
     /// Waits until the agent is ready, if it reaches a majority and no disk is stalled. Otherwise it returns the agent while
     /// that is starting, so you can restart all agents one after the other.

@@ -70,8 +70,8 @@ async fn restart_in_turn(sim: &Sim, [a, b, holder]: [usize; FOUNDERS]) {
 
 /// The ttl is longer than the script may take.
 async fn restart_a_holder(sim: &Sim, [holder, next, _]: [usize; FOUNDERS]) {
-    let request = sim.ready(holder).await.lease("orders.db").ttl(2 * SCRIPT_TIMEOUT);
-    let old = request.acquire().await.unwrap();
+    let request = sim.ready(holder).await.lease("orders.db").ttl(2 * SCRIPT_TIMEOUT).ends_with_process();
+    let old = sim.spawn_on(holder, request.acquire()).await.unwrap().unwrap();
     sim.nemesis(NemesisOp::Crash(holder));
     sim.sleep(sim.random_duration(MS, 2 * S)).await;
     sim.nemesis(NemesisOp::Restart(holder));

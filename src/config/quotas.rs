@@ -78,7 +78,7 @@ use crate::{
 /// | a [short-lived](crate::ClientBuilder::short_lived) client | it gets a spare connection, which is closed after 10 s |
 /// | an HTTP request | it gets a spare connection, which is closed after the answer |
 /// | a watch over HTTP | it gets the error `too-many` |
-/// | an acquire over HTTP with `wait_ms` | it gets its place in the queue at once, without the wait |
+/// | an acquire over HTTP with `wait_ms` | unless it is granted, it gets its place in the queue, and the error `too-many` |
 ///
 /// There are 4 to 32 spare connections, depending on the limit of open files. The CLI's commands that end after a few
 /// requests use them, such as `status` and `members`; `run`, `watch` and `mcp` don't.

@@ -3,6 +3,8 @@
 //!
 //! Each connection has a moment to send its request, and to receive the end of its last response. Otherwise a flood of new
 //! connections would displace those that are about to be used.
+//!
+//! A connection whose acquire waits doesn't count. Only the open files of the process limit those.
 
 use std::{
     collections::BTreeMap,
@@ -45,7 +47,8 @@ pub(super) struct Connection {
     eviction: Arc<Notify>,
     /// `None` while it has a request.
     idle_number: Mutex<Option<u64>>,
-    slot: Option<OwnedSemaphorePermit>,
+    /// `None` while it doesn't count.
+    slot: Mutex<Option<OwnedSemaphorePermit>>,
 }
 
 impl Connections {
@@ -65,7 +68,7 @@ impl Connections {
             connections: self.clone(),
             eviction: Arc::default(),
             idle_number: Mutex::new(None),
-            slot,
+            slot: Mutex::new(slot),
         };
         connection.set_idle();
         connection
@@ -118,6 +121,20 @@ impl Connection {
         entry.is_some_and(|(since, _)| self.connections.time_until_replaceable(*since).is_zero())
     }
 
+    /// The connection doesn't count until [`regain_slot`](Self::regain_slot).
+    pub(super) fn give_up_slot(&self) {
+        *lock(&self.slot) = None;
+    }
+
+    /// Counts the connection again. False if there is no room for it: then it must end after its answer.
+    pub(super) fn regain_slot(&self) -> bool {
+        let mut slot = lock(&self.slot);
+        if slot.is_none() {
+            *slot = self.connections.slots.clone().try_acquire_owned().ok();
+        }
+        slot.is_some()
+    }
+
     /// The connection waits for a request.
     pub(super) fn set_idle(&self) {
         let mut idle = lock(&self.connections.idle);
@@ -143,7 +160,7 @@ impl Connection {
 impl Drop for Connection {
     fn drop(&mut self) {
         // In this order, the new connection finds the free place before it evicts another one.
-        self.slot = None;
+        self.give_up_slot();
         self.set_busy();
     }
 }
@@ -196,6 +213,19 @@ mod tests {
         assert!(idle.evicted().now_or_never().is_some());
         drop(idle);
         next.await;
+    }
+
+    #[tokio::test]
+    async fn connection_without_a_slot_makes_room_and_stays_only_if_room_is_left() {
+        let connections = Connections::new(1, Duration::ZERO);
+        let waiting = connections.admit().await;
+        waiting.set_busy();
+        waiting.give_up_slot();
+
+        let next = connections.admit().now_or_never().unwrap();
+        assert!(next.regain_slot() && !waiting.regain_slot());
+        drop(next);
+        assert!(waiting.regain_slot() && connections.admit().now_or_never().is_none());
     }
 
     #[tokio::test]

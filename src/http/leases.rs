@@ -63,8 +63,10 @@ use serde_json::json;
 use super::{
     Problem, Shared,
     access::HttpCaller,
+    connections::Connection,
     json,
     listener::SpareConnection,
+    queries::lacks_open_files,
     request_body::{default_if_null, invalid_field, read_json},
     whole_number::{SignedNumber, WholeNumber},
 };
@@ -75,7 +77,7 @@ use crate::{
     lease::{CommandQueue, Requester},
     rpc::{Call, QueueStatus, RenewRejection, RenewResult, RequestError},
     state_machine::{Acquire, CommandError, FinalState, HolderInfo, LockDelayInfo, Outcome, Owner},
-    transport::HttpSocket,
+    transport::{HttpSocket, open_files},
     types::{
         AgentName, LeaseId, Mode, Moment, Name, NameSet, Role, limits::REQUEST_TIMEOUT_MAX, look_alike, text,
     },
@@ -234,10 +236,11 @@ pub(super) async fn acquire(
     Extension(caller): Extension<HttpCaller>,
     spare: Option<Extension<SpareConnection>>,
     socket: Option<Extension<HttpSocket>>,
+    connection: Option<Extension<Arc<Connection>>>,
     body: Body,
 ) -> Result<Response, Problem> {
     let arrived = shared.agent.clock().now();
-    let body: AcquireBody = read_json(body).await?;
+    let mut body: AcquireBody = read_json(body).await?;
     let queue = shared.agent.present_node(LEADER_TIMEOUT).await?;
     let node = queue.requester();
     let timing = node.timing();
@@ -270,7 +273,7 @@ pub(super) async fn acquire(
         owner: Owner { agent, node: shared.node },
         ttl_ms: json::milliseconds(ttl),
         wait: !wait.is_zero(),
-        metadata: Bytes::from(body.metadata),
+        metadata: Bytes::from(std::mem::take(&mut body.metadata)),
         seen,
         mode,
         lock_delay_ms: body.lock_delay_ms.0,
@@ -286,16 +289,24 @@ pub(super) async fn acquire(
     }
     caller.check(call.request())?;
     shared.request_lease(&queue, &name, mode, &call).await?;
-    // Without a slot, the answer has the position in the queue, and the caller asks again later. So connections remain for
-    // renewals.
-    let slot = (!wait.is_zero()).then(|| shared.admit_long_request(spare.is_some()).ok()).flatten();
-    let wait = if slot.is_some() { wait } else { Duration::ZERO };
+    // Thousands of requests can wait, and each may have many names.
+    drop((body, call));
+
+    let lacks_files = !wait.is_zero() && lacks_open_files(spare.is_some());
     let mut keepalive = None;
     loop {
         let renewed = shared.renew_lease(node, id).await.map_err(Problem::after_an_effect)?;
         let remaining = wait.saturating_sub(node.clock().now().since(arrived));
         if remaining.is_zero() || matches!(renewed, RenewedLease::Held { .. }) {
             return Ok(renewed.into_response(node, arrived));
+        }
+        if lacks_files && let RenewedLease::Waiting { position } = renewed {
+            return Err(Problem::cannot_wait(position, &open_files::describe_shortage()));
+        }
+
+        // The limited connections remain for renewals and other short requests.
+        if let Some(connection) = &connection {
+            connection.give_up_slot();
         }
         keepalive = keepalive.or_else(|| socket.as_deref().map(HttpSocket::start_keepalive));
         let timeout = remaining.min(ttl / RENEWALS_PER_TTL);

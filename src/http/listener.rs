@@ -21,7 +21,7 @@ use std::{
     time::Duration,
 };
 
-use axum::{Extension, Router, http::header::CONTENT_TYPE, response::Response};
+use axum::{Extension, Router, http::{HeaderValue, header::{CONNECTION, CONTENT_TYPE}}, response::Response};
 use hyper::{
     Request,
     body::Incoming,
@@ -241,9 +241,14 @@ async fn serve(
     let service = service_fn(move |mut request: Request<Incoming>| {
         connection.set_busy();
         request.extensions_mut().insert(socket.clone());
+        request.extensions_mut().insert(connection.clone());
         let (connection, answer) = (connection.clone(), router.call(request));
         async move {
-            let answer = answer.await;
+            let Ok(mut answer) = answer.await;
+            if !connection.regain_slot() {
+                answer.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+            }
+
             // A watch continues after its handler has returned.
             let is_watch = |answer: &Response| {
                 answer
@@ -251,10 +256,10 @@ async fn serve(
                     .get(CONTENT_TYPE)
                     .is_some_and(|it| it.as_bytes().starts_with(b"text/event-stream"))
             };
-            if !answer.as_ref().is_ok_and(is_watch) {
+            if !is_watch(&answer) {
                 connection.set_idle();
             }
-            answer
+            Ok::<_, !>(answer)
         }
     });
     let serving = http1::Builder::new()

@@ -39,8 +39,9 @@
 //!
 //! | limit | value |
 //! | --- | --- |
-//! | connections | 256 |
-//! | watches and waiting acquires | 128; they also need [open files](crate::operations::configuration#open-files) |
+//! | connections, besides those of waiting acquires | 256 |
+//! | watches | 128; they also need [open files](crate::operations::configuration#open-files) |
+//! | waiting acquires | only the open files limit them |
 //! | header, body | 16 KiB, 512 KiB |
 //! | time for the header, and for the body | 10 s |
 //! | `wait_ms` of an acquire | 30 s; more counts as 30 s |
@@ -63,7 +64,7 @@
 //! | <a id="too-large"></a>`too-large` | 413 | none | send less |
 //! | <a id="refused"></a>`refused` | 422 | none | follow the `detail`; the same request will be refused again |
 //! | <a id="waiting"></a>`waiting` | 423 | unknown | don't work yet; send the same request again within the ttl, to keep the `position` in the queue |
-//! | <a id="too-many"></a>`too-many` | 429 | none | close a watch, or ask another agent |
+//! | <a id="too-many"></a>`too-many` | 429 | none | ask again after the seconds in `Retry-After`, or at another agent; an acquire has a `position` in the queue meanwhile, so its effect is `unknown` |
 //! | <a id="unavailable"></a>`unavailable` | 503 | none | no leader answers, or the agent is overloaded; try again after the seconds in `Retry-After` |
 //! | <a id="unknown"></a>`unknown` | 503 | unknown | send the same request again, with the same lease id |
 //!

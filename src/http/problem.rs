@@ -41,6 +41,8 @@ enum ProblemKind {
     Refused,
     Waiting,
     TooMany,
+    /// The request has a place in the queue, but can't keep its connection.
+    CannotWait,
     Unavailable,
     Unknown,
 }
@@ -62,7 +64,7 @@ impl ProblemKind {
             Self::TooLarge => ("too-large", StatusCode::PAYLOAD_TOO_LARGE, "The request is too large"),
             Self::Refused => ("refused", StatusCode::UNPROCESSABLE_ENTITY, "The cluster refused the request"),
             Self::Waiting => ("waiting", StatusCode::LOCKED, "The request waits in the queue"),
-            Self::TooMany => ("too-many", StatusCode::TOO_MANY_REQUESTS, "Too many requests"),
+            Self::TooMany | Self::CannotWait => ("too-many", StatusCode::TOO_MANY_REQUESTS, "Too many requests"),
             Self::Unavailable => {
                 ("unavailable", StatusCode::SERVICE_UNAVAILABLE, "The cluster doesn't answer")
             }
@@ -76,7 +78,7 @@ impl ProblemKind {
 
     /// A waiter may get the lease at any moment. So its caller, too, must send the request again with the same id.
     fn effect(self) -> &'static str {
-        if matches!(self, Self::Unknown | Self::Waiting) { "unknown" } else { "none" }
+        if matches!(self, Self::Unknown | Self::Waiting | Self::CannotWait) { "unknown" } else { "none" }
     }
 }
 
@@ -125,6 +127,15 @@ impl Problem {
         );
         let extensions = vec![("state", "waiting".into()), ("position", position.into())];
         Self { extensions, ..Self::new(ProblemKind::Waiting, detail) }
+    }
+
+    /// The same before `wait_ms` is over. With the status of [`waiting`](Self::waiting), the caller would ask again at once.
+    pub(super) fn cannot_wait(position: u64, reason: &str) -> Self {
+        let detail = format!(
+            "the request has position {position} in the queue, but can't wait here; to keep that place, send it \
+             again after `Retry-After`: {reason}"
+        );
+        Self { kind: ProblemKind::CannotWait, detail, ..Self::waiting(position) }
     }
 
     pub(super) fn already_ran(detail: String, run: Value) -> Self {

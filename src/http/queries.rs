@@ -36,13 +36,9 @@ impl Shared {
         Ok(admitted.map_err(RequestError::from)?)
     }
 
-    /// Admits a request that keeps its connection for long: a watch, or an acquire that waits.
-    pub(super) fn admit_long_request(
-        &self,
-        is_spare_connection: bool,
-    ) -> Result<OwnedSemaphorePermit, Problem> {
-        // The application's own server has no spare connections, but its files are those of the agent, too.
-        if is_spare_connection || Room::now() != Room::Plenty {
+    /// Admits a watch, which keeps its connection for long.
+    pub(super) fn admit_watch(&self, is_spare_connection: bool) -> Result<OwnedSemaphorePermit, Problem> {
+        if lacks_open_files(is_spare_connection) {
             return Err(Problem::too_many(open_files::describe_shortage()));
         }
         self.watches.clone().try_acquire_owned().map_err(|_| {
@@ -51,6 +47,12 @@ impl Shared {
             ))
         })
     }
+}
+
+/// Whether the process has too few open files for a request that keeps its connection for long.
+pub(super) fn lacks_open_files(is_spare_connection: bool) -> bool {
+    // The application's own server has no spare connections, but its files are those of the agent, too.
+    is_spare_connection || Room::now() != Room::Plenty
 }
 
 /// How many leases or waiters with this metadata an answer can list. Metadata can be long, and a client may not read its answer, which then stays

@@ -61,7 +61,7 @@ pub(super) async fn watch(
     }
     let filter = name_or_prefix(query.name.as_deref(), &query.prefix)?;
     caller.check(&Request::Watch { filter, after: None, timeout_ms: 0 })?;
-    let slot = shared.admit_long_request(spare.is_some())?;
+    let slot = shared.admit_watch(spare.is_some())?;
     let watch = match &query.name {
         Some(name) => shared.agent.watch(name).await?,
         None => shared.agent.watch_prefix(&query.prefix).await?,

@@ -146,8 +146,9 @@ pub const PAGE_MAX: usize = 1_000;
 pub const WATCH_LEASES_MAX: usize = PAGE_MAX;
 
 /// The maximum number of connections to the HTTP interface. A later one replaces the one that has waited longest for a request.
+/// Connections with a waiting acquire don't count.
 pub const HTTP_CONNECTIONS_MAX: usize = 256;
-/// The maximum number of watches and waiting acquires over HTTP. Other connections remain for short requests.
+/// The maximum number of watches over HTTP. Other connections remain for short requests.
 pub const HTTP_WATCHES_MAX: usize = 128;
 /// The work that reads over HTTP can cause at the same time, and so can renewals. A list costs half of this number of units, and any
 /// other request one.

@@ -22,13 +22,15 @@ use std::{
 };
 
 use futures_util::future::join_all;
-use leasehold::Client;
+use leasehold::{Client, Lease, limits::http::HTTP_CONNECTIONS_MAX};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
 use crate::harness::{
     NO_EARLIER_CLUSTER, Process, TIMEOUT, command, free_addresses, json_lines, leasehold, wait_for,
 };
+
+const TOKEN: &str = "0123456789abcdef0123456789abcdef";
 
 /// The program, started by a shell after these commands.
 fn leasehold_after(commands: &str) -> Command {
@@ -121,6 +123,30 @@ impl LimitedAgent {
         status.min(members)
     }
 
+    /// Starts an agent that accepts acquires over HTTP, in whose cluster the returned lease holds "orders".
+    fn with_held_name(commands: &str) -> (Self, Lease) {
+        let token = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&token, TOKEN).unwrap();
+        let agent = Self::start(commands, &["--http-token-file", token.path().to_str().unwrap()]);
+        let request = agent.connect("holder").unwrap().lease("orders").ttl(TIMEOUT);
+        let lease = agent.runtime.block_on(request.acquire()).unwrap();
+        (agent, lease)
+    }
+
+    /// Sends an acquire that waits. The answer is all that the connection will read.
+    fn wait_over_http(&self, name: &str, number: usize) -> TcpStream {
+        let body = format!(
+            r#"{{"name": "{name}", "agent": "a{number}", "lease_id": "0123456789abcdef{number:016x}", "wait_ms": 30000}}"#
+        );
+        let head = format!("Host: localhost\r\nConnection: close\r\nAuthorization: Bearer {TOKEN}");
+        let request = format!("POST /v1/acquire HTTP/1.1\r\n{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+
+        let mut stream = TcpStream::connect(&self.http).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        stream.write_all(request.as_bytes()).unwrap();
+        stream
+    }
+
     /// Sends a request. Returns the status, and the connection, which stays open if the agent permits that.
     fn get(&self, path: &str) -> (u16, TcpStream) {
         let mut stream = TcpStream::connect(&self.http).unwrap();
@@ -182,6 +208,43 @@ fn watches_and_silent_connections_leave_files_for_storage() {
     let _silent_http = silent(&agent.http);
     // The agent closes them after a few seconds, so each round has new ones.
     agent.write_until_a_new_log_file(&client, || silent(&agent.address));
+}
+
+#[test]
+fn only_open_files_limit_the_acquires_that_wait_over_http() {
+    const WAITERS: usize = HTTP_CONNECTIONS_MAX + 20;
+    let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
+    if limit.current.is_some_and(|files| files < 2 * WAITERS as u64) {
+        return println!("SKIPPED: the test needs {} open files", 2 * WAITERS);
+    }
+
+    let (agent, lease) = LimitedAgent::with_held_name("true");
+    let client = agent.connect("observer").unwrap();
+    let waiters: Vec<_> = (0..WAITERS).map(|number| agent.wait_over_http("orders", number)).collect();
+    let count = || agent.runtime.block_on(client.inspect("orders")).unwrap().waiter_count;
+    wait_for("all waiters", || (count() == WAITERS as u64).then_some(()));
+
+    assert_eq!(agent.get("/livez").0, 200);
+    for mut waiter in &waiters {
+        waiter.set_nonblocking(true).unwrap();
+        assert_eq!(waiter.read(&mut [0]).unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
+    }
+    drop(lease);
+}
+
+#[test]
+fn acquire_over_http_is_told_to_retry_later_if_it_lacks_files_to_wait() {
+    let (agent, _lease) = LimitedAgent::with_held_name("ulimit -n 64");
+    let _clients = agent.fill();
+    let answer = |name, number| std::io::read_to_string(agent.wait_over_http(name, number)).unwrap();
+
+    // A refused client may have left a file free.
+    let _last_files = [(); 2].map(|()| TcpStream::connect(&agent.http).unwrap());
+    let refusal = answer("orders", 1);
+    for part in ["HTTP/1.1 429", "retry-after: 1", r#""position":1"#, r#""effect":"unknown""#, "64 open files"] {
+        assert!(refusal.contains(part), "{part}: {refusal}");
+    }
+    assert!(answer("free", 2).starts_with("HTTP/1.1 200"));
 }
 
 #[test]

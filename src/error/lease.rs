@@ -75,8 +75,8 @@ pub enum AcquireError {
         /// The run.
         run: Box<RunInfo>,
     },
-    /// *Nothing is held*: the name did not become free in time, and the call has left the queue. This also
-    /// happens if the process sends too many acquires at the same time
+    /// *Nothing is held*: the name did not become free in time. The call has left the queue, or a busy cluster removes it
+    /// within the ttl. This also happens if the process sends too many acquires at the same time
     /// ([`ACQUIRES_IN_FLIGHT_MAX`](crate::types::limits::ACQUIRES_IN_FLIGHT_MAX)), unless an overloaded agent has refused some:
     /// then the error is [`Unavailable`](Self::Unavailable).
     TimedOut {

@@ -38,6 +38,11 @@ impl OpenCancels {
         self.ids().is_empty()
     }
 
+    /// The caller's error doesn't depend on this cancellation, which goes on in the background.
+    pub(super) fn remove(&self, id: LeaseId) {
+        self.ids().retain(|open| *open != id);
+    }
+
     /// Sends each cancellation once more.
     pub(super) async fn repeat(
         &self,
@@ -63,7 +68,7 @@ impl OpenCancels {
         if !answer.is_for_old_cluster {
             answer.result?;
         }
-        self.ids().retain(|open| *open != id);
+        self.remove(id);
         Ok(())
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use leasehold::{
     ClusterHandle, Lease,
-    chaos::{LinkConditions, NemesisOp, Sim},
+    chaos::{DiskFault, LinkConditions, NemesisOp, Sim},
     errors::AcquireError,
     leases::{LeaseRequest, Mode},
 };
@@ -99,6 +99,28 @@ fn further_second_is_not_spent_in_the_queue() {
 }
 
 #[test]
+fn waits_time_out_as_usual_while_their_cancellations_are_slow() {
+    with_agent_and_client(async |sim, cluster, others| {
+        let _held = cluster.acquire("held").await.unwrap();
+        let stall = async {
+            // Longer than the ttl, so only the renewals show that the cluster works.
+            sim.sleep(12 * S - 10 * MS).await;
+            for agent in others {
+                sim.nemesis(NemesisOp::Disk { agent, fault: DiskFault::Stall(1_500 * MS) });
+            }
+        };
+        let waits = REQUESTS.map(|request| acquire(sim, request(cluster, "held"), 12 * S, true));
+        let (results, ()) = futures_util::future::join(futures_util::future::join_all(waits), stall).await;
+
+        let is_timeout = |result| matches!(result, &Err(AcquireError::TimedOut { .. }));
+        let timeouts: Vec<_> = results.iter().map(is_timeout).collect();
+        assert_eq!(timeouts, [true, true, true, true, false, true, true, true], "only the job differs: {results:?}");
+        sim.sleep(3 * S).await;
+        assert_eq!(cluster.inspect("held").await.unwrap().waiter_count, 0);
+    });
+}
+
+#[test]
 fn limit_is_kept_without_a_cluster() {
     with_agent_and_client(async |sim, cluster, others| {
         let _held = cluster.acquire("held").await.unwrap();
@@ -114,7 +136,7 @@ fn limit_is_kept_without_a_cluster() {
             others.into_iter().for_each(|agent| sim.nemesis(NemesisOp::Isolate(agent)));
         };
         let (queued, ()) =
-            futures_util::future::join(acquire(sim, cluster.lease("held"), 5 * S, true), outage).await;
+            futures_util::future::join(acquire(sim, cluster.lease("held"), 11 * S, true), outage).await;
         assert!(queued.unwrap_err().has_unknown_effect());
         for request in REQUESTS {
             for (limit, waits) in [(100 * MS, true), (100 * MS, false), (3 * S, true)] {

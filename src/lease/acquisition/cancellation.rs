@@ -4,13 +4,17 @@
 //! cluster: that of its last attempt, and those of earlier attempts, which [`CancelOnDrop`] cancels in the background. So the call
 //! first waits until the cluster has confirmed these cancellations. Without that confirmation, it returns
 //! [`AcquireError::Unknown`], which promises nothing.
+//!
+//! A wait that times out is the exception. Thousands can end together, or the disks can be slow, so no time is enough for the
+//! confirmation. If the cluster still answers the waiter's renewals, the caller gets [`AcquireError::TimedOut`] without it. Nobody
+//! uses or renews that lease id again, so it is gone within the ttl.
 
 use std::time::Duration;
 
 use super::Acquisition;
 use crate::{
     error::AcquireError,
-    lease::cancel_on_drop::{CancelOnDrop, cancel_timeout},
+    lease::{cancel_on_drop::{CancelOnDrop, cancel_timeout}, renewer::WaiterHandle},
     rpc::{Cause, RequestError},
     runtime,
 };
@@ -27,6 +31,22 @@ impl Acquisition {
             // It may still have the lease or its place in the queue. The reason promises that it has neither.
             Some(failure) => self.error_of(RequestError::Unknown(failure.into())),
         }
+    }
+
+    /// The same for an attempt that has a place in the queue. It ends the renewals.
+    pub(super) async fn leave_queue(&self, cancel: CancelOnDrop, waiter: WaiterHandle, reason: AcquireError) -> AcquireError {
+        // A grant to the waiter of a job would count as a run, which its caller must know.
+        let is_ordinary = matches!(reason, AcquireError::TimedOut { .. }) && !self.job.has_period() && waiter.is_renewed();
+        drop(waiter);
+        if !is_ordinary {
+            return self.give_up(cancel, reason).await;
+        }
+
+        // The call still waits a moment for the confirmation, because its process may end next.
+        let id = cancel.id;
+        cancel.run(self.cancel_time()).await;
+        self.open_cancels.remove(id);
+        reason
     }
 
     /// The caller's error if an attempt fails that was not the first. Waits until the earlier lease ids are cancelled.

@@ -80,8 +80,10 @@ impl Acquisition {
                 Ok(Some(sent)) => sent,
                 Ok(None) => return Ok(Attempt::Retry),
                 Err(reason) => {
-                    drop(waiter);
-                    return Err(Box::pin(self.give_up(cancel, reason)).await);
+                    return Err(match waiter {
+                        Some(waiter) => Box::pin(self.leave_queue(cancel, waiter, reason)).await,
+                        None => Box::pin(self.give_up(cancel, reason)).await,
+                    });
                 }
             },
         };

@@ -47,7 +47,7 @@ impl Acquisition {
             waiter.note_poll();
             let poll = match self.left_up_to(self.limit.wait, grant_poll) {
                 Ok(poll) => poll,
-                Err(timed_out) => return Err(self.give_up(cancel, timed_out).await),
+                Err(timed_out) => return Err(self.leave_queue(cancel, waiter, timed_out).await),
             };
             let long_poll = poller.as_ref().map(|poller| poller.long_poll(queue.position, poll));
             let pause = long_poll.as_ref().and_then(|long_poll| long_poll.as_ref().err().copied());

@@ -64,6 +64,9 @@ enum LogLine {
         digest: u64,
         table: Option<u64>,
         changes: Vec<ChangeLine>,
+        /// Files of releases before 0.3.0 lack it.
+        #[serde(default)]
+        version: u8,
     },
     /// A snapshot replaced the table.
     Replaced { at_ns: u64, index: u64, table: u64 },
@@ -153,6 +156,7 @@ impl raft::ApplyListener for ApplyLogWriter {
                 wall_unix_ms,
                 digest: texts(events).1,
                 table: table_digest(index, table),
+                version: table.version(),
                 changes: options
                     .changes(index, wall_unix_ms, events, table)
                     .into_iter()
@@ -209,23 +213,23 @@ impl History {
             history.agents = agent + 1;
             let mut incarnation = 0;
             for line in lines(path.as_ref())? {
-                let (at, index, entry, wall_unix_ms, table, changes) = match line {
+                let (at, index, entry, wall_unix_ms, table, logged) = match line {
                     LogLine::ProcessStarted => {
                         incarnation += 1;
                         continue;
                     }
                     LogLine::Replaced { at_ns, index, table } => (at_ns, index, None, 0, Some(table), None),
-                    LogLine::Applied { at_ns, index, term, wall_unix_ms, digest, table, changes } => {
-                        (at_ns, index, Some((term, digest)), wall_unix_ms, table, Some(changes))
+                    LogLine::Applied { at_ns, index, term, wall_unix_ms, digest, table, changes, version } => {
+                        (at_ns, index, Some((term, digest)), wall_unix_ms, table, Some((changes, version)))
                     }
                 };
                 let at = Duration::from_nanos(at);
                 history.applied.push(AppliedEntry { at, agent, incarnation, index, entry, table });
                 history.applied_by(index, at);
-                if let (Some((term, digest)), Some(changes)) = (entry, changes) {
+                if let (Some((term, digest)), Some((changes, version))) = (entry, logged) {
                     let to_change = |line: ChangeLine| line.into_change(index, wall_unix_ms);
                     let changes = || changes.into_iter().map(to_change).collect();
-                    let logged = || LoggedEntry { term, at, wall_unix_ms, digest, changes: changes() };
+                    let logged = || LoggedEntry { term, at, wall_unix_ms, digest, changes: changes(), version };
                     history.log.entry(index).or_insert_with(logged);
                 }
             }

@@ -117,6 +117,8 @@ pub struct LoggedEntry {
     pub digest: u64,
     /// The changes, in order.
     pub changes: Vec<LoggedChange>,
+    /// The format version of the cluster, on which the rules for the entry depend.
+    pub(crate) version: u8,
 }
 
 /// A membership in the log.

@@ -215,7 +215,7 @@ impl Recorder {
             }
             let changes = state.lease_options.changes(index, wall_unix_ms, events, table);
             let entry =
-                LoggedEntry { term, at, wall_unix_ms, digest: events_digest, changes: changes.clone() };
+                LoggedEntry { term, at, wall_unix_ms, digest: events_digest, changes: changes.clone(), version: table.version() };
             state.add(index, entry);
             changes
         };

@@ -140,7 +140,7 @@ pub enum ChangeKind {
         /// The former waiter.
         agent: AgentName,
     },
-    /// A lease expired, and its lock delay started: only the last holder can acquire the name now.
+    /// A lease expired, and its lock delay started: nobody can acquire the name until it ends.
     LockDelayStarted {
         /// The name.
         name: Name,

@@ -30,7 +30,7 @@ pub(super) const PERIOD_MS_MAX: u64 = PERIOD_MAX.as_secs() * 1_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Placement {
     Grant,
-    /// The last holder returns, which ends its lock delay.
+    /// The last holder returns, which ends its lock delay. Only before [`STRICT_DELAY_VERSION`](super::STRICT_DELAY_VERSION).
     GrantInLockDelay,
     Queue {
         ahead: usize,
@@ -54,7 +54,7 @@ impl NameUse {
             return queue;
         }
 
-        // A lock delay admits only the last holder, which goes before all waiters.
+        // A request that a lock delay admits is exempt from it, and goes before all waiters.
         if self.has_lock_delay {
             return Placement::GrantInLockDelay;
         }
@@ -262,7 +262,7 @@ impl LeaseTable {
             return (acquire.name.clone(), NameUse::default());
         };
         let name_use = NameUse {
-            excludes_request: !state.can_grant(acquire.mode, Some(&acquire.owner.agent)),
+            excludes_request: !state.can_grant(acquire.mode) && !state.exempts(&acquire.owner.agent, self.version),
             has_lock_delay: state.lock_delay.is_some(),
             waiters: state.queue.len(),
         };

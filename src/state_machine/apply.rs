@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 use super::{
     BATCHES_VERSION, Command, EndReason, Entry, Event, FinalState, LeaseLocation, LeaseRecord, LeaseTable,
-    NameState, ORIGIN_VERSION, Outcome, Revocation, TransferTo, Waiter, outcome::CommandError, queue::Ticket,
+    NameState, ORIGIN_VERSION, Outcome, Revocation, STRICT_DELAY_VERSION, TransferTo, Waiter, outcome::CommandError, queue::Ticket,
 };
 use crate::{
     runtime::injected_bug::injected,
@@ -276,8 +276,8 @@ impl LeaseTable {
         let state = self.names.get(name)?;
         let chosen = match &lease.revocation {
             Some(revocation) => revocation.successor.as_ref().and_then(|agent| state.waiter_of(agent)),
-            // The old holder may have noticed its loss first, and may wait again already. Its own lock delay
-            // doesn't apply to it, so it gets the name at once. After a revocation, it has no such priority.
+            None if self.version >= STRICT_DELAY_VERSION => None,
+            // In older formats, the last holder is exempt from its lock delay. It may wait again already.
             None => state.waiter_of(&lease.owner.agent),
         };
         if has_lock_delay && (lease.revocation.is_some() || chosen.is_none()) {

@@ -209,7 +209,7 @@ pub(crate) struct Acquire {
     /// `tombstones.rs` needs it to recognise late duplicates. A retry must not change it.
     pub seen: u64,
     pub mode: Mode,
-    /// How long only this owner can acquire the name after the lease has expired; 0 for no delay. Only for
+    /// How long nobody can acquire the name after the lease has expired; 0 for no delay. Only for
     /// exclusive leases, at most [`LOCK_DELAY_MAX`](crate::types::limits::LOCK_DELAY_MAX).
     pub lock_delay_ms: u64,
     /// For a job that runs once per period, see `runs.rs`: at most [`PERIOD_MAX`](crate::types::limits::PERIOD_MAX), or 0.

@@ -81,9 +81,7 @@ impl LeaseTable {
                 let is_right =
                     matches!(location, Some(LeaseLocation::Waiter(of, at)) if of == name && *at == ticket);
                 require(is_right, 2, || format!("{id} waits for {name}, but its location is {location:?}"))?;
-                let is_exempt =
-                    state.lock_delay.as_ref().is_some_and(|delay| delay.exempts(&waiter.owner.agent));
-                require(!is_exempt, 2, || {
+                require(!state.exempts(&waiter.owner.agent, self.version), 2, || {
                     format!("{id} waits for {name}, but is exempt from the lock delay")
                 })?;
                 waiters += 1;

@@ -148,6 +148,10 @@ use crate::types::{
     limits::{ENDED_IDS_MAX, LEASES_MAX, RUNS_MAX, WAITERS_PER_NAME_MAX},
 };
 
+/// The format version from which a lock delay exempts nobody. Before, it admitted the last holder. But the table knows that
+/// holder only by its name, which a restarted process has, too.
+pub(crate) const STRICT_DELAY_VERSION: u8 = 7;
+
 /// The lease table. `apply.rs` changes it, `queries.rs` reads it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LeaseTable {
@@ -215,14 +219,14 @@ pub(crate) struct LeaseRecord {
     pub options: BoxedOptions,
 }
 
-/// The time after the expiry of a lease in which only its last holder can acquire the name.
+/// The time after the expiry of a lease in which nobody can acquire the name.
 ///
 /// Requests that the holder sent to a protected resource may still arrive in this time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LockDelay {
     /// The lease id that expired.
     pub lease_id: LeaseId,
-    /// The last holder. It can acquire the name at once, unless its lease was revoked.
+    /// The last holder.
     pub owner: Owner,
     /// The token of the expired lease.
     pub token: Token,
@@ -271,12 +275,15 @@ impl NameState {
         self.holders.len() == 0 && self.lock_delay.is_none() && self.queue.len() == 0
     }
 
-    /// Whether a lease of this mode can be granted now: to this agent, or with `None` to the first waiter.
-    fn can_grant(&self, mode: Mode, agent: Option<&AgentName>) -> bool {
-        match &self.lock_delay {
-            Some(lock_delay) => agent.is_some_and(|agent| lock_delay.exempts(agent)),
-            None => self.holders.are_compatible(mode),
-        }
+    /// Whether the holders and the lock delay admit a lease of this mode.
+    fn can_grant(&self, mode: Mode) -> bool {
+        self.lock_delay.is_none() && self.holders.are_compatible(mode)
+    }
+
+    /// Whether the name is in a lock delay that lets this agent acquire it, in this format version.
+    fn exempts(&self, agent: &AgentName, version: u8) -> bool {
+        let is_last_holder = |delay: &LockDelay| delay.revocation.is_none() && *agent == delay.owner.agent;
+        version < STRICT_DELAY_VERSION && self.lock_delay.as_deref().is_some_and(is_last_holder)
     }
 }
 
@@ -284,12 +291,5 @@ impl LeaseRecord {
     /// The bytes that it counts besides its names and the name of its agent.
     fn extra_bytes(&self) -> usize {
         self.metadata.len() + self.options.text_len()
-    }
-}
-
-impl LockDelay {
-    /// Whether this agent can acquire the name during the delay.
-    fn exempts(&self, agent: &AgentName) -> bool {
-        self.revocation.is_none() && *agent == self.owner.agent
     }
 }

@@ -198,7 +198,7 @@ impl WaiterInfo {
     }
 }
 
-/// The lock delay of a name: a lease expired, and for a while only its last holder can acquire the name.
+/// The lock delay of a name: a lease expired, and for a while nobody can acquire the name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct LockDelayInfo {

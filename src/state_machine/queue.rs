@@ -4,8 +4,8 @@
 //! - If the first waiter is compatible with the present holders, it holds the name together with them. So do
 //!   the waiters behind it, up to the first one that is not compatible. A waiter never overtakes another one
 //!   that excludes it.
-//! - One waiter can go before all others: the waiter that the holder chose in a `Transfer`, the successor
-//!   that a `Revoke` named, or the last holder if its lease expired and has a lock delay.
+//! - One waiter can go before all others: the waiter that the holder chose in a `Transfer`, or the successor
+//!   that a `Revoke` named. Before format 7, so does the last holder if its lease expired and has a lock delay.
 //!
 //! [`grant_to_chosen_then_next`](LeaseTable::grant_to_chosen_then_next) applies these rules. It runs in the step that frees the
 //! name. So a handover costs one commit, and a name is never free while an agent waits for it (rule L6). If sets wait, too,
@@ -161,7 +161,7 @@ impl LeaseTable {
         let (ticket, state) = (chosen?, self.names.get(name)?);
         injected!(WrongHeir => let ticket = state.queue.tickets().last().map_or(ticket, |(last, _)| last));
         let mode = state.queue.get(ticket)?.mode;
-        if !state.can_grant(mode, None) || self.is_blocked_by_set(name, mode) {
+        if !state.can_grant(mode) || self.is_blocked_by_set(name, mode) {
             return None;
         }
         let waiter = self.names.get_mut(name).map(Arc::make_mut)?.queue.remove(ticket)?;
@@ -184,7 +184,7 @@ impl LeaseTable {
             };
             injected!(FreePermitsWithheld => if state.holders.len() > 0 { return });
             let mode = first.mode;
-            if !state.can_grant(mode, None) || self.is_blocked_by_set(name, mode) {
+            if !state.can_grant(mode) || self.is_blocked_by_set(name, mode) {
                 return;
             }
             let state = self.names.get_mut(name).map(Arc::make_mut);

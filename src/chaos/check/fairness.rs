@@ -19,8 +19,8 @@ use crate::{
 };
 
 /// Waiters are granted in order, for every name that they cover. A request passes an earlier waiter only if that one waits
-/// for it. Other exceptions are the successor of a transferred or revoked lease, and the last holder of a name that is closed
-/// by a lock delay. A closed name opens when the delay is over. The entry that removes the last obstacle of a waiter grants
+/// for it. Other exceptions are the successor of a transferred or revoked lease, and before format 7 the last holder of a name
+/// that is closed by a lock delay. A closed name opens when the delay is over. The entry that removes the last obstacle of a waiter grants
 /// its lease. After all faults are undone, each name and set is granted within a bound, and the leases and waiters of a dead
 /// process end within their own ttl.
 #[must_use]
@@ -60,6 +60,8 @@ struct Replay<'a> {
 /// What has happened in the present entry.
 #[derive(Default)]
 struct EntryState<'a> {
+    /// Whether a lock delay admits the last holder, as before format 7.
+    exempts_last_holder: bool,
     /// Waiters that may be granted before all others.
     chosen: BTreeSet<LeaseId>,
     /// Names that were opened, and whether that is too early for all agents but the last holder.
@@ -80,7 +82,7 @@ impl<'a> Replay<'a> {
 
     /// Applies an entry. Returns its violations.
     fn apply(&mut self, entry: &'a LoggedEntry) -> Vec<String> {
-        let mut state = EntryState::default();
+        let mut state = EntryState { exempts_last_holder: entry.version < 7, ..EntryState::default() };
         for changed in &entry.changes {
             let (Some(name), Some(scope)) = (changed.change.kind.name(), changed.scope()) else { continue };
             let request =
@@ -147,14 +149,14 @@ impl<'a> Replay<'a> {
         let lease = Request { arrival: waiter.map_or(lease.arrival, |waiter| waiter.arrival), ..lease };
         let opened = scope.plain_name().and_then(|name| state.opened.remove(name));
         let is_last_holder = opened.is_some_and(|(closed, early)| {
-            let is_last_holder = closed.agent == agent && !self.revoked.contains_key(&closed.token);
+            let is_last_holder = state.exempts_last_holder && closed.agent == agent && !self.revoked.contains_key(&closed.token);
             if early && !is_last_holder {
                 wrong.push(format!("opens {name} for {agent} before its lock delay is over"));
             }
             is_last_holder
         });
         if let Some((name, closed)) = self.queues.closed_name(scope) {
-            wrong.push(format!("grants {name} to {agent}, but it is closed for all but {}", closed.agent));
+            wrong.push(format!("grants {name} to {agent}, but it is closed after a lease of {}", closed.agent));
         }
         if let Some(other) = self.queues.excluding(&lease, scope).first() {
             wrong.push(format!("grants {scope} to {agent}, but {} holds {}", other.agent, other.scope));
@@ -199,7 +201,7 @@ impl<'a> Replay<'a> {
             EndReason::Expired if !lock_delay.is_zero() => {
                 let closes = |other: &LoggedChange| matches!(&other.change.kind, ChangeKind::LockDelayStarted { token: closes, .. } if closes == token);
                 // The agent was already waiting again, so the name was not closed for it.
-                match self.first_waiter_of(agent, scope) {
+                match self.first_waiter_of(agent, scope).filter(|_| state.exempts_last_holder) {
                     _ if entry.changes.iter().any(closes) => {}
                     Some(waiter) => drop(state.chosen.insert(waiter)),
                     None => state
@@ -418,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_name_opens_after_its_delay_or_for_the_last_holder() {
+    fn a_closed_name_opens_after_its_delay_or_before_format_7_for_the_last_holder() {
         assert_eq!(violations_after_lock_delay(|_| ()), 0);
         assert_eq!(violations_after_lock_delay(|history| opened(history, 22, 55 * S)), 0);
         assert_eq!(
@@ -430,14 +432,17 @@ mod tests {
             1,
             "it is closed"
         );
-        let granted_to = |agent: &'static str, at: Duration| {
+        let granted_in = |version: u8, agent: &'static str, at: Duration| {
             violations_after_lock_delay(|history| {
                 queued(history, 22, 51 * S, "b", 9);
                 opened(history, 23, at);
                 append_to_entry(history, 23, |history| granted(history, 23, at, "b", 8));
                 by_agent(history, 23, agent);
+                history.log.get_mut(&23).unwrap().version = version;
             })
         };
+        assert_eq!((granted_in(7, "agent-0", 52 * S), granted_in(7, "agent-0", 56 * S)), (2, 1));
+        let granted_to = |agent, at| granted_in(6, agent, at);
         assert_eq!((granted_to("agent-0", 52 * S), granted_to("agent-0", 56 * S)), (0, 0));
         assert_eq!(granted_to("agent-1", 52 * S), 2, "too early, and before a waiter");
         assert_eq!(granted_to("agent-1", 56 * S), 1, "before a waiter");

@@ -112,7 +112,7 @@ impl<'a> Requests<'a> {
 
 pub(super) struct LockDelay<'a> {
     pub(super) until: Duration,
-    /// This agent can still acquire the name, unless its lease was revoked.
+    /// The last holder.
     pub(super) agent: &'a AgentName,
     pub(super) token: Token,
 }

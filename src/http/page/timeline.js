@@ -72,7 +72,7 @@ function describe(event, failed) {
     case "revoked": return [`${shown(event.by)} revoked ${name} of ${who} (${event.reason})`, "warn"];
     case "queued": return [`${who} waits for ${name}`, ""];
     case "left_queue": return [`${who} stopped waiting for ${name}: ${event.how.replaceAll("_", " ")}${causeText(event)}`, ""];
-    case "lock_delay_started": return [`${name} stays reserved for ${who} for ${span(event.delay_ms)}`, "warn"];
+    case "lock_delay_started": return [`${name} stays closed for ${span(event.delay_ms)} after the lease of ${who}`, "warn"];
     case "not_acquired": return [`${who} didn't get ${name}: ${localTimes(event.reason)}`, ""];
     default: return [`${event.event}: ${name}`, ""];
   }

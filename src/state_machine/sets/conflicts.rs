@@ -160,7 +160,7 @@ impl LeaseTable {
         member: &'a SetMember,
         mode: Mode,
     ) -> impl Iterator<Item = (&'a Name, Blocker<'a>)> {
-        let closed = self.names_in(member).filter(move |(_, state)| !state.can_grant(mode, None));
+        let closed = self.names_in(member).filter(move |(_, state)| !state.can_grant(mode));
         let plain = closed.flat_map(|(name, state)| {
             let lock_delay = state.lock_delay.iter().map(|_| Blocker::LockDelay);
             state.holders.iter().map(Blocker::Lease).chain(lock_delay).map(move |blocker| (name, blocker))

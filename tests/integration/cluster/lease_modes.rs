@@ -60,7 +60,7 @@ async fn permit_of_a_dead_holder_is_granted_again() {
 }
 
 #[tokio::test]
-async fn lock_delay_reserves_the_name_for_the_last_holder_after_an_expiry() {
+async fn lock_delay_keeps_everybody_out_after_an_expiry() {
     const TTL: Duration = Duration::from_millis(500);
     const DELAY: Duration = Duration::from_secs(1);
     simulate_time();
@@ -90,8 +90,8 @@ async fn lock_delay_reserves_the_name_for_the_last_holder_after_an_expiry() {
     let waited = SystemClock.now().since(started_at);
     assert!(waited >= DELAY, "{waited:?}");
     next.release().await.unwrap();
-    // The last holder can acquire the name during the delay.
-    std::mem::forget(lease(2).without_renewal().acquire().await.unwrap());
+    // The last holder has to wait, too.
+    std::mem::forget(lease(2).lock_delay(Duration::from_hours(1)).without_renewal().acquire().await.unwrap());
     let again = with_timeout("the lock delay", async {
         loop {
             match cluster.agents[0].try_acquire("x").await {
@@ -101,7 +101,7 @@ async fn lock_delay_reserves_the_name_for_the_last_holder_after_an_expiry() {
             }
         }
     });
-    again.await.unwrap().release().await.unwrap();
+    std::assert_matches!(again.await, Err(AcquireError::InLockDelay { .. }));
     let shared = cluster.agents[0].lease("x").mode(Mode::Shared).lock_delay(DELAY).acquire().await;
     assert!(matches!(shared, Err(AcquireError::InvalidLockDelay { .. })));
     cluster.stop_all().await;

@@ -51,7 +51,7 @@ pub(crate) fn add_change(history: &mut History, index: u64, at: Duration, bits: 
         retry_failed: false,
     };
     let entry =
-        LoggedEntry { term: 1, at, wall_unix_ms: floor_ms(at), digest: index, changes: vec![changed] };
+        LoggedEntry { term: 1, at, wall_unix_ms: floor_ms(at), digest: index, changes: vec![changed], version: crate::codec::FORMAT_VERSION };
     history.log.insert(index, entry);
 }
 

@@ -98,7 +98,8 @@ impl ReferenceModel {
         let has_delay = delay.is_some();
         let granted = match delay {
             Some(delay) => {
-                (delay.revocation.is_none() && delay.owner.agent == a.owner.agent).then(|| a.name.clone())
+                let is_last_holder = delay.revocation.is_none() && delay.owner.agent == a.owner.agent;
+                (is_last_holder && self.version < 7).then(|| a.name.clone())
             }
             None => self.grantable(&new).filter(|_| a.set.is_some() || queue == 0),
         };

@@ -276,7 +276,8 @@ impl ReferenceModel {
         }
         let successor = revocation.as_ref().and_then(|r| r.successor.as_ref());
         let successor = successor.and_then(|agent| self.waiter_of(&name, agent));
-        let returned = self.waiter_of(&name, &owner.agent).filter(|_| has_delay && revocation.is_none());
+        let is_exempt = has_delay && revocation.is_none() && self.version < 7;
+        let returned = self.waiter_of(&name, &owner.agent).filter(|_| is_exempt);
         if has_delay && returned.is_none() {
             let key = self.next_token().unwrap_or(token);
             self.last_token = self.last_token.max(Some(key.get()));

@@ -94,7 +94,7 @@ fn acquire_with_lock_delay(n: u128) -> Command {
 }
 
 #[test]
-fn during_a_lock_delay_only_the_last_holder_gets_the_name() {
+fn before_format_7_the_last_holder_gets_the_name_during_a_lock_delay() {
     let mut scenario = Scenario::new();
     scenario.apply(acquire_with_lock_delay(1));
     scenario.acquire(2);
@@ -163,7 +163,7 @@ fn lock_delay_starts_when_the_holders_own_waiter_expires_too() {
 /// A holder that was cut off ends its lease by its own clock. It may queue again before the leader finds the
 /// lease expired.
 #[test]
-fn last_holder_that_waits_already_gets_the_name_without_a_lock_delay() {
+fn before_format_7_a_last_holder_that_waits_already_gets_the_name_without_a_lock_delay() {
     let mut scenario = Scenario::new();
     scenario.apply(acquire_with_lock_delay(1));
     scenario.acquire(2);
@@ -172,6 +172,25 @@ fn last_holder_that_waits_already_gets_the_name_without_a_lock_delay() {
     scenario.expire(&[(1, Some(1))]);
     assert!(scenario.holds(11) && !scenario.holds(2));
     assert_eq!(scenario.table.lock_delay(&name("orders")), None);
+}
+
+/// A restarted process has the name of the last holder, whose requests may still be under way.
+#[test]
+fn lock_delay_exempts_nobody() {
+    let again = |n| Command::Acquire(Acquire { lease_id: id(n), ..acquire(1) });
+    let mut scenario = Scenario::new();
+    scenario.table.raise_version(STRICT_DELAY_VERSION);
+    scenario.apply(acquire_with_lock_delay(1));
+    scenario.acquire(2);
+    assert_eq!(scenario.apply(again(11)), queued(2));
+
+    scenario.expire(&[(1, Some(1))]);
+    assert_eq!(scenario.apply(again(12)), queued(3));
+    assert_eq!(scenario.table.counts().leases, 0);
+
+    scenario.table = LeaseTable::restore(&scenario.table.snapshot().to_bytes()).unwrap();
+    scenario.expire(&[(1, Some(scenario.table.last_token().unwrap().get() - FIRST_TOKEN))]);
+    assert!(scenario.holds(2), "the first waiter is next");
 }
 
 /// A revocation takes the name away from its holder, so the holder has to queue like others.

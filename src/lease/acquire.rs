@@ -60,7 +60,7 @@ const USE_ACCESS: &str = "give the RaftLease to Access::read_write as WriteLease
 /// | [`ends_with_process`](Self::ends_with_process) | after the ttl | frees the name as soon as this process has ended |
 /// | [`yield_to`](Self::yield_to) | nobody | the waiters that recall the lease |
 /// | [`mode`](Self::mode) | exclusive | whether other leases on the name can exist at the same time |
-/// | [`lock_delay`](Self::lock_delay) | none | how long the name stays reserved after an expiry |
+/// | [`lock_delay`](Self::lock_delay) | none | how long nobody gets the name after an expiry |
 /// | [`once_per`](Self::once_per) | any time | runs a job once per period, on one of many hosts |
 /// | [`retry_failed`](Self::retry_failed) | no | repeats a failed run in the same period |
 /// | [`accept_repeats`](Self::accept_repeats) | no | lets a cluster in memory run the job, which a restart can repeat |
@@ -134,7 +134,8 @@ impl LeaseRequest {
     ///
     /// The first attempt and leaving the queue may take 1 s more, so a free name is granted however short the limit is. If the
     /// cluster's answer is still missing then, the error is [`AcquireError::Unknown`] or [`AcquireError::Unavailable`]. So allow
-    /// time for an election.
+    /// time for an election. But a waiter whose renewals are still answered always gets `TimedOut`, and leaves the queue within
+    /// its ttl. Only a job with [`once_per`](Self::once_per) needs the cluster's answer for that.
     ///
     /// With zero, the call doesn't wait in the queue: [`acquire`](Self::acquire) is the same as
     /// [`try_acquire`](Self::try_acquire), which waits up to 10 s for the cluster's answer.
@@ -305,15 +306,14 @@ impl LeaseRequest {
         self
     }
 
-    /// Reserves the name for this agent for some time after the lease has *expired*, because its holder died or lost
+    /// Keeps everybody out of the name for some time after the lease has *expired*, because its holder died or lost
     /// its connection. Requests that the holder sent before may still arrive in this time, at a resource without a
     /// fence.
     ///
     /// Default: no delay. Maximum: 24 h. Only for exclusive leases. A lease that is released while it is valid has no delay.
     /// A lost lease has it, even if the program releases or drops it. After a change of leader, the delay starts again.
     ///
-    /// The agent is recognized by its name, so give each agent a different one. It has to ask for the name alone: its requests
-    /// for several names wait like all others.
+    /// The last holder waits, too. It is only exempt while the cluster has a member of release 0.2.0.
     pub fn lock_delay(mut self, span: Duration) -> Self {
         self.lock_delay = span;
         self.policy.release.expires_if_lost = !span.is_zero();

@@ -182,8 +182,7 @@ impl ClusterHandle {
     /// [`lease_all`](Self::lease_all).
     ///
     /// If no name is free, `acquire` waits in the queues of all names, and `try_acquire` fails. Permits, a lock delay and a
-    /// transfer are possible; subtrees and `once_per` are refused. During a lock delay, the last holder goes first only if it
-    /// asks for that name alone.
+    /// transfer are possible; subtrees and `once_per` are refused.
     ///
     /// The cluster doesn't remember which names are done, so this is no job queue. To divide names evenly, use
     /// [`shards`](Self::shards).

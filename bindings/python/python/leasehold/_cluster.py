@@ -170,7 +170,7 @@ class Cluster:
         - `metadata`: up to 4 KiB that others see beside the holder's name.
         - `shared`: other shared leases can exist at the same time. For the readers of a readers-writer lock.
         - `permits`: so many leases can exist at the same time: a semaphore.
-        - `lock_delay`: for how many seconds only this process can acquire the name after its lease has expired.
+        - `lock_delay`: for how many seconds nobody can acquire the name after its lease has expired.
         - `renew`: whether the lease is renewed in the background. Otherwise call `Lease.extend`, or drop the lease
           and let it expire.
         - `once_per`: for a job that many hosts try to run, but only one runs in each period of so many seconds. All

@@ -94,6 +94,9 @@ mod goldens;
 #[path = "tests/interleavings.rs"]
 mod interleavings;
 #[cfg(test)]
+#[path = "tests/old_logs.rs"]
+mod old_logs;
+#[cfg(test)]
 #[path = "tests/random_commands.rs"]
 mod random_commands;
 #[cfg(any(test, feature = "test-support"))]

@@ -10,6 +10,7 @@
 //! | `lessor/leadership.rs` | reports each change of the leader |
 //! | `lessor/timer.rs` | finds the deadlines that have passed |
 //! | `lessor/expiry_proposer.rs` | proposes their `Expire` entries |
+//! | `lessor/sweeper.rs` | finds the waiters that `apply` has not granted, and proposes their grants |
 //!
 //! # Why no lease ends early, and none has two holders
 //!
@@ -35,6 +36,7 @@
 pub(super) mod deadlines;
 mod expiry_proposer;
 pub(super) mod leadership;
+mod sweeper;
 mod timer;
 
 use std::{
@@ -65,6 +67,7 @@ pub(crate) struct Lessor {
     commit_timeout: Duration,
     deadlines: Arc<Deadlines>,
     confirmations: Mutex<PendingConfirmations>,
+    undecided: sweeper::Undecided,
     /// Only a founder has it.
     earliest_bootstrap: OnceLock<Moment>,
     tasks: Tasks,
@@ -90,6 +93,7 @@ impl Lessor {
             commit_timeout: settings.attempt_timeout(),
             deadlines,
             confirmations: Mutex::default(),
+            undecided: sweeper::Undecided::default(),
             earliest_bootstrap: OnceLock::new(),
             tasks,
         })
@@ -145,6 +149,7 @@ impl Lessor {
         tracing::info!(term, leases = counts.leases, waiters = counts.waiters, "this agent is the leader");
         state.expiry = Some(LeaderExpiry::take_over(term, self.drift, self.clock.now(), reading.table()));
         self.deadlines.wake_timer.notify_one();
+        self.replica.wake_sweeper();
         ended
     }
 
@@ -232,9 +237,10 @@ impl Lessor {
         }
     }
 
-    /// Runs the timer that expires leases, until the node stops.
+    /// Runs the timer that expires leases and the sweeper, until the node stops.
     pub(crate) async fn run_timer(self: Arc<Self>) {
         let proposer = ExpiryProposer::new(self.clone());
-        runtime::select2(timer::run(&self, &proposer), proposer.run_log()).await;
+        let expiries = runtime::select2(timer::run(&self, &proposer), proposer.run_log());
+        runtime::select2(expiries, sweeper::run(&self)).await;
     }
 }

@@ -67,6 +67,8 @@ enum LogLine {
         /// Files of releases before 0.3.0 lack it.
         #[serde(default)]
         version: u8,
+        #[serde(default)]
+        swept_at: Option<u64>,
     },
     /// A snapshot replaced the table.
     Replaced { at_ns: u64, index: u64, table: u64 },
@@ -157,6 +159,7 @@ impl raft::ApplyListener for ApplyLogWriter {
                 digest: texts(events).1,
                 table: table_digest(index, table),
                 version: table.version(),
+                swept_at: table.swept_at(),
                 changes: options
                     .changes(index, wall_unix_ms, events, table)
                     .into_iter()
@@ -219,17 +222,40 @@ impl History {
                         continue;
                     }
                     LogLine::Replaced { at_ns, index, table } => (at_ns, index, None, 0, Some(table), None),
-                    LogLine::Applied { at_ns, index, term, wall_unix_ms, digest, table, changes, version } => {
-                        (at_ns, index, Some((term, digest)), wall_unix_ms, table, Some((changes, version)))
-                    }
+                    LogLine::Applied {
+                        at_ns,
+                        index,
+                        term,
+                        wall_unix_ms,
+                        digest,
+                        table,
+                        changes,
+                        version,
+                        swept_at,
+                    } => (
+                        at_ns,
+                        index,
+                        Some((term, digest)),
+                        wall_unix_ms,
+                        table,
+                        Some((changes, version, swept_at)),
+                    ),
                 };
                 let at = Duration::from_nanos(at);
                 history.applied.push(AppliedEntry { at, agent, incarnation, index, entry, table });
                 history.applied_by(index, at);
-                if let (Some((term, digest)), Some((changes, version))) = (entry, logged) {
+                if let (Some((term, digest)), Some((changes, version, swept_at))) = (entry, logged) {
                     let to_change = |line: ChangeLine| line.into_change(index, wall_unix_ms);
                     let changes = || changes.into_iter().map(to_change).collect();
-                    let logged = || LoggedEntry { term, at, wall_unix_ms, digest, changes: changes(), version };
+                    let logged = || LoggedEntry {
+                        term,
+                        at,
+                        wall_unix_ms,
+                        digest,
+                        changes: changes(),
+                        version,
+                        swept_at,
+                    };
                     history.log.entry(index).or_insert_with(logged);
                 }
             }

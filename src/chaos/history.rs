@@ -119,6 +119,8 @@ pub struct LoggedEntry {
     pub changes: Vec<LoggedChange>,
     /// The format version of the cluster, on which the rules for the entry depend.
     pub(crate) version: u8,
+    /// If it is the result of the leader's sweep: the index of the table that the sweep has looked at.
+    pub(crate) swept_at: Option<u64>,
 }
 
 /// A membership in the log.

@@ -214,8 +214,15 @@ impl Recorder {
                 return;
             }
             let changes = state.lease_options.changes(index, wall_unix_ms, events, table);
-            let entry =
-                LoggedEntry { term, at, wall_unix_ms, digest: events_digest, changes: changes.clone(), version: table.version() };
+            let entry = LoggedEntry {
+                term,
+                at,
+                wall_unix_ms,
+                digest: events_digest,
+                changes: changes.clone(),
+                version: table.version(),
+                swept_at: table.swept_at(),
+            };
             state.add(index, entry);
             changes
         };

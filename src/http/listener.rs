@@ -21,7 +21,14 @@ use std::{
     time::Duration,
 };
 
-use axum::{Extension, Router, http::{HeaderValue, header::{CONNECTION, CONTENT_TYPE}}, response::Response};
+use axum::{
+    Extension, Router,
+    http::{
+        HeaderValue,
+        header::{CONNECTION, CONTENT_TYPE},
+    },
+    response::Response,
+};
 use hyper::{
     Request,
     body::Incoming,

@@ -64,7 +64,9 @@ impl ProblemKind {
             Self::TooLarge => ("too-large", StatusCode::PAYLOAD_TOO_LARGE, "The request is too large"),
             Self::Refused => ("refused", StatusCode::UNPROCESSABLE_ENTITY, "The cluster refused the request"),
             Self::Waiting => ("waiting", StatusCode::LOCKED, "The request waits in the queue"),
-            Self::TooMany | Self::CannotWait => ("too-many", StatusCode::TOO_MANY_REQUESTS, "Too many requests"),
+            Self::TooMany | Self::CannotWait => {
+                ("too-many", StatusCode::TOO_MANY_REQUESTS, "Too many requests")
+            }
             Self::Unavailable => {
                 ("unavailable", StatusCode::SERVICE_UNAVAILABLE, "The cluster doesn't answer")
             }

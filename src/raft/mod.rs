@@ -169,7 +169,7 @@ impl Consensus {
             .map_err(io::Error::other)?;
         let raft: Handle = Arc::new(Box::new(raft));
         has_started.store(true, Ordering::Release);
-        tasks.spawn(compact_large_log(log.clone(), raft.clone(), compaction.kept));
+        tasks.spawn(compact_large_log(log.clone(), raft.clone(), replica.clone(), compaction.kept));
         addresses.fill(raft.metrics());
         let (announced_leader, announced) = watch::channel(None);
         let leadership = LeadershipWatch::new(raft.metrics(), announced, &tasks);
@@ -338,10 +338,12 @@ impl Consensus {
 
 /// Takes a snapshot whenever the log has grown by many bytes or commands, and shortens the log before it to the length `kept`. openraft
 /// counts only entries.
-async fn compact_large_log(log: Log, raft: Handle, kept: u64) {
+///
+/// It also takes one at the rise to format 7. Otherwise each restart would repeat the slow searches of the older entries.
+async fn compact_large_log(log: Log, raft: Handle, replica: Arc<Replica>, kept: u64) {
     let mut metrics = raft.metrics();
     loop {
-        log.wait_until_large().await;
+        runtime::select2(log.wait_until_large(), replica.old_rule_ended()).await;
         let before = metrics.borrow_watched().snapshot;
         if raft.trigger().snapshot().await.is_err() {
             return;

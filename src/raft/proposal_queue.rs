@@ -21,10 +21,7 @@
 //! released the name, and the release of the next holder would have to wait for that batch. So the two share one, and a handoff
 //! takes one commit instead of two. If its future is not polled, it is in the next batch, before all later acquires.
 //!
-//! **A command among many waiting sets** may search them. Renewals wait until the committed entries are applied, so a batch has only
-//! a few such commands. A request without one is the exception to the order of the queue: it passes those that don't fit.
-//! A batch with many searches runs alone. A lone command is weighed only in the queue: thousands can come at once, and their callers
-//! would block all threads at the table's lock, with every renewal behind them.
+//! **A set counts once for each of its names.** Renewals wait until the committed entries are applied, and that takes time for each name.
 //!
 //! **Rejected:** two small batches at a time, which are slower; three large ones, which are no faster.
 
@@ -41,12 +38,12 @@ use super::{
     pending_acquires::PendingAcquires,
     proposal::Proposal,
     types::{self, Handle, Types},
-    waiting_proposals::{WaitingProposals, Weight},
+    waiting_proposals::WaitingProposals,
 };
 use crate::{
     config::Quotas,
     raft::Replica,
-    runtime::{self, Either, Stopwatch, Tasks, injected_bug::injected, lock},
+    runtime::{self, Either, Tasks, injected_bug::injected, lock},
     state_machine::{BATCHES_VERSION, Command, Entry, LeaseTable, Outcome},
     types::{
         AgentName,
@@ -62,11 +59,6 @@ const SLOTS: usize = 2;
 /// A batch with this many commands is large.
 const LARGE_BATCH: usize = 64;
 const BATCH_MAX: usize = PROPOSALS_IN_FLIGHT_MAX / SLOTS;
-/// Searching this many waiters takes about as long as applying a plain command.
-const WAITERS_PER_COMMAND: usize = 32;
-/// Batches with many searches follow each other for this long, and then pause.
-const SEARCH_TIME_MAX: Duration = Duration::from_millis(10);
-const SEARCH_PAUSE: Duration = Duration::from_millis(1);
 const _: () = assert!(BATCHED_REQUESTS_MAX <= BATCH_MAX);
 
 type WriteResult = ClientWriteResult<Types>;
@@ -159,21 +151,10 @@ fn pack<T>(items: Vec<T>, item_size: impl Fn(&T) -> usize + Copy, size_max: usiz
     groups
 }
 
-/// The [`Weight::searches`] of a command.
-fn searches_of(table: &LeaseTable, entry: &Entry) -> usize {
-    table.waiters_to_search(&entry.command) / WAITERS_PER_COMMAND
-}
-
-/// The weight of a request. It fits into a batch, also if more sets have come since the request was made.
-fn weight_of(table: &LeaseTable, request: &[Part]) -> Weight {
+/// How much of a batch a request takes. Each one fits.
+fn size_of_request(table: &LeaseTable, request: &[Part]) -> usize {
     let commands = request.iter().flat_map(|part| &part.commands);
-    let searches: usize = commands.clone().map(|entry| searches_of(table, entry)).sum();
-    Weight { commands: commands.count(), searches: searches.min(BATCH_MAX) }
-}
-
-/// Divides commands into groups that fit into a batch.
-fn groups_by_searches(table: &LeaseTable, commands: Vec<Entry>) -> Vec<Vec<Entry>> {
-    pack(commands, |entry| searches_of(table, entry), BATCH_MAX)
+    commands.map(|entry| table.names_of(&entry.command)).sum::<usize>().min(BATCH_MAX)
 }
 
 /// The log entry with these parts, of which there is at least one. It has the slot until it is applied or rejected.
@@ -250,7 +231,9 @@ impl ProposalQueue {
         let is_ready = leadership.is_leader && leadership.term == replica.term();
         let mut pending = lock(&self.pending_acquires);
         for command in commands {
-            let Ok(Entry { command: Command::Acquire(acquire), .. }) = command else { continue };
+            let Some(acquire) = command.as_ref().ok().and_then(|entry| entry.command.acquire()) else {
+                continue;
+            };
             match pending.add(acquire, replica.table(), is_ready, &self.quotas) {
                 Ok(true) => guard.counted.push((acquire.owner.agent.clone(), acquire.names().count())),
                 Ok(false) => {}
@@ -275,27 +258,10 @@ impl ProposalQueue {
     /// Returns the results of the commands, in their order. The last ones are missing if the node stops.
     async fn propose(&self, commands: Vec<Entry>) -> Vec<Result<Outcome, ConsensusError>> {
         let mut results = Vec::with_capacity(commands.len());
-        if commands.len() == 1 {
-            self.propose_in_one_batch(commands, &mut results).await;
+        if commands.is_empty() {
             return results;
         }
 
-        let groups = groups_by_searches(self.replica.read().table(), commands);
-        for group in groups {
-            let expected = results.len() + group.len();
-            self.propose_in_one_batch(group, &mut results).await;
-            if results.len() < expected {
-                break;
-            }
-        }
-        results
-    }
-
-    async fn propose_in_one_batch(
-        &self,
-        commands: Vec<Entry>,
-        results: &mut Vec<Result<Outcome, ConsensusError>>,
-    ) {
         let has_acquire = commands.iter().any(is_acquire);
         let start = BatchStart::of(commands.len(), commands.iter().all(|command| self.can_wait(command)));
 
@@ -317,13 +283,13 @@ impl ProposalQueue {
             }
             self.tasks.stopping().await;
         };
-        runtime::select2(receive_results(receivers, results), start_batch_then_await_stop).await;
+        runtime::select2(receive_results(receivers, &mut results), start_batch_then_await_stop).await;
+        results
     }
 
     /// The task that proposes the commands in the queue.
     async fn propose_queued(self: Arc<Self>) {
         let mut leadership = self.leadership.clone();
-        let mut since_pause = Stopwatch::start();
         loop {
             self.entry_queued.notified().await;
             if lock(&self.queue).is_empty() {
@@ -331,39 +297,28 @@ impl ProposalQueue {
             }
 
             let mut slot = self.next_slot(&mut leadership).await;
-            let (batch, weight) = self.take_batch();
+            let (batch, size) = self.take_batch();
 
-            // A small batch takes the other slot, too, so that no batch starts beside it. One with many searches waits for that slot.
-            let has_many_searches = weight.searches >= LARGE_BATCH;
-            if let Some(slot) = &mut slot {
-                let other = if has_many_searches {
-                    self.next_slot(&mut leadership).await
-                } else if weight.commands < LARGE_BATCH {
-                    self.slots.clone().try_acquire_owned().ok()
-                } else {
-                    None
-                };
-                other.into_iter().for_each(|other| slot.merge(other));
-            }
-
-            // Without a disk or a network to wait for, each step of a renewal would follow another such batch.
-            if has_many_searches && since_pause.elapsed() >= SEARCH_TIME_MAX {
-                runtime::sleep(SEARCH_PAUSE).await;
-                since_pause = Stopwatch::start();
+            // A small batch takes the other slot, too, so that no batch starts beside it.
+            if size < LARGE_BATCH
+                && let Some(slot) = &mut slot
+                && let Ok(other) = self.slots.clone().try_acquire_owned()
+            {
+                slot.merge(other);
             }
             self.proposal_of(batch, slot).await;
         }
     }
 
-    /// Removes the requests of the next batch from the queue, and returns them with their weight.
-    fn take_batch(&self) -> (Vec<Vec<Part>>, Weight) {
+    /// Removes the requests of the next batch from the queue, and returns them with their size.
+    fn take_batch(&self) -> (Vec<Vec<Part>>, usize) {
         // The requests of this batch may have left a notification, which would start the next batch too early.
         let _ = runtime::is_ready(std::pin::pin!(self.entry_queued.notified()));
 
         // The table first, so that no request waits for the queue while an entry is applied.
         let reading = self.replica.read();
         let mut queue = lock(&self.queue);
-        let batch = queue.take(BATCH_MAX, |request| weight_of(reading.table(), request));
+        let batch = queue.take(BATCH_MAX, |request| size_of_request(reading.table(), request));
         if !queue.is_empty() {
             self.entry_queued.notify_one();
         }
@@ -418,7 +373,7 @@ impl ProposalQueue {
 }
 
 fn is_acquire(entry: &Entry) -> bool {
-    matches!(entry.command, Command::Acquire(_))
+    entry.command.acquire().is_some()
 }
 
 impl Consensus {
@@ -503,28 +458,22 @@ mod tests {
     };
 
     #[test]
-    fn few_commands_share_a_batch_if_they_overlap_many_waiting_sets() {
+    fn set_takes_room_in_a_batch_for_each_name() {
         let entry = |command| Entry { wall_unix_ms: 0, command };
+        let set = NameSet::any((0..100).map(|number| format!("gpu/{number}"))).ok();
+        let acquire =
+            |id| Command::Acquire(Acquire { set: set.clone(), ..Acquire::sample("gpu/0", id, "agent") });
         let mut table = LeaseTable::new();
         table.raise_version(BATCHES_VERSION);
         table.apply(1, 1, &entry(Command::Bootstrap { tokens_above: Token::new(0) }), &mut Vec::new());
-        for number in 2..=4_001 {
-            let set = NameSet::all(["a".to_owned(), format!("b{number}")], [""; 0]).ok();
-            let acquire = Acquire { set, ..Acquire::sample("a", number.into(), "agent") };
-            table.apply(number, 1, &entry(Command::Acquire(acquire)), &mut Vec::new());
+        for id in 2..=102 {
+            table.apply(id, 1, &entry(acquire(id.into())), &mut Vec::new());
         }
 
-        let sizes = |command: Command| {
-            groups_by_searches(&table, vec![entry(command); 40]).iter().map(Vec::len).collect::<Vec<_>>()
-        };
-        assert_eq!(sizes(Command::Cancel { lease_id: LeaseId::from_bits(9) }), [16, 16, 8]);
-        assert_eq!(sizes(Command::Release { lease_id: LeaseId::from_bits(2), exit_code: None }), [16, 16, 8]);
-        assert_eq!(sizes(Command::Acquire(Acquire::sample("b9", 0, "agent"))), [16, 16, 8]);
-        assert_eq!(sizes(Command::Acquire(Acquire::sample("other", 0, "agent"))), [40]);
-
-        // A request that has become too heavy in the queue must still get a batch.
-        let (part, _) = Part::new(vec![entry(Command::Cancel { lease_id: LeaseId::from_bits(9) }); 40]);
-        assert_eq!(weight_of(&table, &[part]), Weight { commands: 40, searches: BATCH_MAX });
+        let size = |command, count| size_of_request(&table, &[Part::new(vec![entry(command); count]).0]);
+        let cancel = |id| Command::Cancel { lease_id: LeaseId::from_bits(id) };
+        assert_eq!([size(acquire(0), 1), size(cancel(102), 2), size(cancel(2), 2)], [100, 200, 2]);
+        assert_eq!(size(cancel(102), BATCHED_REQUESTS_MAX), BATCH_MAX);
     }
 
     #[test]

@@ -17,17 +17,20 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
+    ops::Deref,
     sync::{
         Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak,
         atomic::{AtomicU8, Ordering},
     },
 };
 
+use tokio::sync::Notify;
+
 use super::{proposal::Proposal, replication::UrgentCommits};
 use crate::{
     codec::{self, OutdatedProgram},
     runtime::{injected_bug::injected, watch},
-    state_machine::{Event, LeaseTable, Outcome},
+    state_machine::{Event, LeaseTable, Outcome, SETS_VERSION, SWEEP_VERSION},
     types::NodeId,
 };
 
@@ -74,6 +77,8 @@ pub(crate) struct Replica {
     /// The last applied index, for tasks that wait for one.
     index: watch::Sender<u64>,
     urgent: watch::Sender<UrgentCommits>,
+    wake_sweeper: Notify,
+    old_rule_ended: Notify,
     listener: OnceLock<Weak<dyn ApplyListener>>,
 }
 
@@ -97,6 +102,14 @@ impl ReplicaState {
 
 /// A read lock on the table. Drop it soon, because it blocks the state machine.
 pub(crate) struct TableReadGuard<'a>(RwLockReadGuard<'a, ReplicaState>);
+
+impl Deref for TableReadGuard<'_> {
+    type Target = LeaseTable;
+
+    fn deref(&self) -> &LeaseTable {
+        self.table()
+    }
+}
 
 impl TableReadGuard<'_> {
     pub(crate) fn table(&self) -> &LeaseTable {
@@ -135,6 +148,8 @@ impl Replica {
             }),
             index: watch::channel(0).0,
             urgent: watch::Sender::new(UrgentCommits::default()),
+            wake_sweeper: Notify::new(),
+            old_rule_ended: Notify::new(),
             listener: OnceLock::new(),
         })
     }
@@ -194,6 +209,9 @@ impl Replica {
                 self.mark_urgent(entry, Some(owner.node));
             }
         }
+        if state.table.sweep_due_at() >= first_index {
+            self.wake_sweeper();
+        }
         let index = state.index;
         drop(guard);
         self.publish_index(index);
@@ -217,7 +235,12 @@ impl Replica {
     /// All members know this format version from the next entry on. [Check](check_version) it first.
     pub(crate) fn raise_version(&self, version: u8) {
         let mut state = self.write();
+        let had_old_rule = (SETS_VERSION..SWEEP_VERSION).contains(&state.table.version());
         state.table.raise_version(version);
+        if had_old_rule && version >= SWEEP_VERSION {
+            self.wake_sweeper();
+            self.old_rule_ended.notify_one();
+        }
         self.version.store(state.table.version(), Ordering::Release);
     }
 
@@ -286,6 +309,21 @@ impl Replica {
     /// Watches the commits that are [urgent](Self::mark_urgent).
     pub(super) fn watch_urgent(&self) -> watch::Receiver<UrgentCommits> {
         self.urgent.subscribe()
+    }
+
+    /// Makes the leader's sweeper look whether it has work.
+    pub(crate) fn wake_sweeper(&self) {
+        self.wake_sweeper.notify_one();
+    }
+
+    /// Waits for the next call of [`wake_sweeper`](Self::wake_sweeper), unless there was one since the last wait. Cancel-safe.
+    pub(crate) async fn sweeper_woken(&self) {
+        self.wake_sweeper.notified().await;
+    }
+
+    /// Waits until the cluster has left the formats in which `apply` searches. Cancel-safe.
+    pub(super) async fn old_rule_ended(&self) {
+        self.old_rule_ended.notified().await;
     }
 
     /// Waits until this index is applied. Cancel-safe.

@@ -11,7 +11,7 @@
 use std::sync::Arc;
 
 use super::{
-    Acquire, FinalState, LeaseLocation, LeaseTable, Outcome, Owner, Waiter, apply::ApplyContext,
+    Acquire, FinalState, LeaseLocation, LeaseTable, Outcome, Owner, Verdict, Waiter, apply::ApplyContext,
     outcome::CommandError, rare_options::RareOptions, sets::Demand,
 };
 use crate::types::{
@@ -47,7 +47,7 @@ struct NameUse {
 }
 
 impl NameUse {
-    /// The first rule that applies decides. The sets are asked last, because that may take a search.
+    /// The first rule that applies decides. The sets are asked last, because that takes longest.
     fn place(self, sets_allow: impl FnOnce() -> bool) -> Placement {
         let queue = Placement::Queue { ahead: self.waiters };
         if self.excludes_request {
@@ -65,11 +65,17 @@ impl NameUse {
 }
 
 impl LeaseTable {
-    pub(super) fn acquire(&mut self, ctx: &mut ApplyContext<'_>, acquire: &Acquire) -> Outcome {
+    /// Only a `JudgedAcquire` has a verdict.
+    pub(super) fn acquire(
+        &mut self,
+        ctx: &mut ApplyContext<'_>,
+        acquire: &Acquire,
+        verdict: Option<Verdict>,
+    ) -> Outcome {
         if let Some(error) = permanent_error(acquire) {
             return Outcome::Refused(error);
         }
-        if let Some(outcome) = self.answer_to_duplicate(ctx, acquire) {
+        if let Some(outcome) = self.answer_to_duplicate(ctx, acquire, verdict) {
             return outcome;
         }
         let horizon = self.tombstones.horizon_for(&acquire.lease_id);
@@ -77,7 +83,7 @@ impl LeaseTable {
             return Outcome::TooOld { horizon };
         }
         // This is the first copy of the request; `tombstones.rs` has the proof.
-        match self.acquire_first_copy(ctx, acquire) {
+        match self.acquire_first_copy(ctx, acquire, verdict) {
             Ok(outcome) => outcome,
             Err(refusal) => {
                 self.tombstones.insert(ctx.index, acquire.lease_id, FinalState::Refused);
@@ -87,7 +93,12 @@ impl LeaseTable {
     }
 
     /// The answer if the lease id is known already.
-    fn answer_to_duplicate(&self, ctx: &ApplyContext<'_>, acquire: &Acquire) -> Option<Outcome> {
+    fn answer_to_duplicate(
+        &self,
+        ctx: &ApplyContext<'_>,
+        acquire: &Acquire,
+        verdict: Option<Verdict>,
+    ) -> Option<Outcome> {
         if let Some(outcome) = self.answer_to_live(acquire) {
             return Some(outcome);
         }
@@ -97,8 +108,7 @@ impl LeaseTable {
         let state = self.tombstones.get(&id).or(expired)?;
         // A retry of an acquire that didn't wait learns who holds the name now.
         let obstacle = if state == FinalState::Refused {
-            self.too_early(ctx.wall_unix_ms, acquire)
-                .or_else(|| self.obstacle(&Demand::of_acquire(acquire, ctx.index)))
+            self.too_early(ctx.wall_unix_ms, acquire).or_else(|| self.refuse_again(acquire, verdict))
         } else {
             None
         };
@@ -200,6 +210,7 @@ impl LeaseTable {
         &mut self,
         ctx: &mut ApplyContext<'_>,
         acquire: &Acquire,
+        verdict: Option<Verdict>,
     ) -> Result<Outcome, Outcome> {
         let refuse = |error| Err(Outcome::Refused(error));
         let index = ctx.index;
@@ -211,13 +222,18 @@ impl LeaseTable {
         }
 
         match &acquire.set {
-            Some(set) => self.acquire_set(ctx, acquire, set),
-            None => self.acquire_plain(ctx, acquire),
+            Some(set) => self.acquire_set(ctx, acquire, set, verdict),
+            None => self.acquire_plain(ctx, acquire, verdict),
         }
     }
 
     /// The same for a request without a set.
-    fn acquire_plain(&mut self, ctx: &mut ApplyContext<'_>, acquire: &Acquire) -> Result<Outcome, Outcome> {
+    fn acquire_plain(
+        &mut self,
+        ctx: &mut ApplyContext<'_>,
+        acquire: &Acquire,
+        verdict: Option<Verdict>,
+    ) -> Result<Outcome, Outcome> {
         let is_run = acquire.period_ms > 0;
         if is_run {
             self.update_runs(ctx.wall_unix_ms, &acquire.name);
@@ -228,10 +244,11 @@ impl LeaseTable {
         }
 
         let (name, name_use) = self.look_up(acquire);
-        let demand = || Demand::of_acquire(acquire, ctx.index);
-        let placement = name_use.place(|| self.sets.is_empty() || self.sets_allow(&demand()));
+        let placement = name_use.place(|| {
+            self.sets.is_empty() || self.choice_of_new(&Demand::of_new(acquire), verdict).is_some()
+        });
         if matches!(placement, Placement::Queue { .. }) && !acquire.wait {
-            return Err(self.obstacle(&demand()).unwrap_or(Outcome::NotHeld));
+            return self.refuse(acquire, verdict);
         }
         self.check_room(acquire, 1, placement).map_err(Outcome::Refused)?;
 
@@ -262,7 +279,8 @@ impl LeaseTable {
             return (acquire.name.clone(), NameUse::default());
         };
         let name_use = NameUse {
-            excludes_request: !state.can_grant(acquire.mode) && !state.exempts(&acquire.owner.agent, self.version),
+            excludes_request: !state.can_grant(acquire.mode)
+                && !state.exempts(&acquire.owner.agent, self.version),
             has_lock_delay: state.lock_delay.is_some(),
             waiters: state.queue.len(),
         };
@@ -283,8 +301,7 @@ impl LeaseTable {
             return Outcome::Queued { position: ahead as u64 + 1 };
         }
 
-        // A new waiter may close a circle with waiting sets, which a grant then breaks (`sets/passing.rs`).
-        self.grant_to_held_back(ctx, &acquire.lease_id);
+        self.give_old_turns_on_circle(ctx, &acquire.lease_id);
         self.answer_to_accepted(acquire)
     }
 

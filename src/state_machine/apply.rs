@@ -22,7 +22,8 @@ use std::sync::Arc;
 
 use super::{
     BATCHES_VERSION, Command, EndReason, Entry, Event, FinalState, LeaseLocation, LeaseRecord, LeaseTable,
-    NameState, ORIGIN_VERSION, Outcome, Revocation, STRICT_DELAY_VERSION, TransferTo, Waiter, outcome::CommandError, queue::Ticket,
+    NameState, ORIGIN_VERSION, Outcome, Revocation, STRICT_DELAY_VERSION, TransferTo, Waiter,
+    outcome::CommandError, queue::Ticket, sets::Freed,
 };
 use crate::{
     runtime::injected_bug::injected,
@@ -73,9 +74,12 @@ impl LeaseTable {
         }
         self.applied = index;
         let ctx = &mut ApplyContext { index, term, wall_unix_ms: entry.wall_unix_ms, events };
-        match &entry.command {
+        let (first_event, had_waiting_sets) = (ctx.events.len(), !self.sets.waiters.is_empty());
+        let outcome = match &entry.command {
             Command::Bootstrap { tokens_above } => self.bootstrap(ctx, *tokens_above),
-            Command::Acquire(acquire) => self.acquire(ctx, acquire),
+            Command::Acquire(acquire) => self.acquire(ctx, acquire, None),
+            Command::JudgedAcquire { acquire, verdict, .. } => self.acquire(ctx, acquire, Some(*verdict)),
+            Command::Grant { grants, .. } => self.grant_swept(ctx, grants),
             Command::Release { lease_id, exit_code } => {
                 self.release(ctx, *lease_id, EndReason::Released, *exit_code)
             }
@@ -90,7 +94,16 @@ impl LeaseTable {
             Command::SetMemoryBudget { bytes, seen } => self.set_memory_budget(ctx, *bytes, *seen),
             #[cfg(feature = "test-support")]
             Command::SkipTokens { count } => self.skip_tokens(*count),
+        };
+
+        // Without waiting sets, the command itself has granted all that it has made possible.
+        let has_waiting_sets = had_waiting_sets || !self.sets.waiters.is_empty();
+        if has_waiting_sets && ctx.events[first_event..].iter().any(|event| self.concerns_waiters(event)) {
+            self.ask_for_sweep();
         }
+        #[cfg(feature = "chaos")]
+        self.note_sweep(&entry.command);
+        outcome
     }
 
     /// Counts an entry without a command as applied.
@@ -111,7 +124,11 @@ impl LeaseTable {
 
     /// All members know this version from the next entry on.
     pub(crate) fn raise_version(&mut self, version: u8) {
-        self.version = self.version.max(version);
+        // A search of an older format may have given up.
+        if version > self.version {
+            self.version = version;
+            self.ask_for_sweep();
+        }
         if self.version >= BATCHES_VERSION {
             self.tombstones.split_off_retries(self.tombstones.horizon());
         }
@@ -147,7 +164,11 @@ impl LeaseTable {
             }
             Some(LeaseLocation::Waiter(name, ticket)) => {
                 self.remove_waiter(ctx, &name, ticket, FinalState::Cancelled);
-                self.grant_to_next_waiters(ctx, &name);
+                if self.sets.waiters.is_empty() {
+                    self.grant_to_first_waiters(ctx, &name);
+                } else {
+                    self.grant_to_overlapping(ctx, [Freed::plain_after(&name, ticket)]);
+                }
                 Outcome::LeftQueue
             }
             Some(LeaseLocation::SetHolder(token)) => {

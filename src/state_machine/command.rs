@@ -7,6 +7,8 @@
 //! | --- | --- | --- |
 //! | `Bootstrap` | the cluster itself | the tokens are above it already |
 //! | `Acquire` | a lease id that was never used before | the lease id holds, waits or has ended; or `seen` is too old |
+//! | `JudgedAcquire` | the same | the same |
+//! | `Grant` | the lease ids | they don't wait any more |
 //! | `Release`, `Cancel` | the lease id | the lease id has ended |
 //! | `Expire` | lease id, token, and the term of the proposal | the lease id has ended, or the term is over |
 //! | `Transfer` | lease id and attempt | the lease id has ended, or the attempt has failed before |
@@ -23,7 +25,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Event, ExpiryCause, SETS_VERSION,
+    Event, ExpiryCause, SETS_VERSION, SWEEP_VERSION,
     runs::{EXACT_RUNS_VERSION, TICKS_VERSION},
 };
 #[cfg(feature = "test-support")]
@@ -63,10 +65,7 @@ impl Entry {
 
     /// The size of its set of names.
     pub(crate) fn set_bytes(&self) -> usize {
-        match &self.command {
-            Command::Acquire(Acquire { set: Some(set), .. }) => set.bytes(),
-            _ => 0,
-        }
+        self.command.acquire().and_then(|acquire| acquire.set.as_ref()).map_or(0, NameSet::bytes)
     }
 }
 
@@ -75,7 +74,12 @@ impl fmt::Display for Entry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.command {
             Command::Bootstrap { tokens_above } => write!(f, "bootstrap, tokens above {tokens_above}"),
-            Command::Acquire(acquire) => write!(f, "acquire {} as {}", acquire.name, acquire.lease_id),
+            Command::Acquire(acquire) | Command::JudgedAcquire { acquire, .. } => {
+                write!(f, "acquire {} as {}", acquire.name, acquire.lease_id)
+            }
+            Command::Grant { swept_at, grants } => {
+                write!(f, "grant {} from the sweep at {swept_at}", grants.len())
+            }
             Command::Release { lease_id, .. } => write!(f, "release {lease_id}"),
             Command::Cancel { lease_id } => write!(f, "cancel {lease_id}"),
             Command::Expire { term, targets, .. } => write!(f, "expire {} in term {term}", targets.len()),
@@ -151,6 +155,22 @@ pub(crate) enum Command {
         /// A log index that was committed before the operator's request. A retry keeps it.
         seen: u64,
     },
+    /// Grants to waiters that the leader's sweep has found. Only the leader proposes it; `sets/grants.rs` checks each grant.
+    Grant {
+        /// The index of the table that the sweep has looked at. Only for diagnosis.
+        #[serde(with = "Since::<SWEEP_VERSION>")]
+        swept_at: u64,
+        /// Each waiter, in order. If any one of its names will do, the number is the place of one in its list, and otherwise 0.
+        grants: Vec<(LeaseId, u16)>,
+    },
+    /// An `Acquire` that has been answered with [`BehindWaiters`](super::Outcome::BehindWaiters), and the leader's verdict on it.
+    JudgedAcquire {
+        /// As in `Grant`.
+        #[serde(with = "Since::<SWEEP_VERSION>")]
+        swept_at: u64,
+        verdict: Verdict,
+        acquire: Acquire,
+    },
     /// Only exists in the [artificial format version](crate::codec::artificial_version) of tests.
     #[cfg(feature = "test-support")]
     SkipTokens {
@@ -159,7 +179,25 @@ pub(crate) enum Command {
     },
 }
 
+/// Whether a request that doesn't wait passes the waiters in its way.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Verdict {
+    Stays,
+    /// With the same number as in a [`Command::Grant`].
+    Passes {
+        choice: u16,
+    },
+}
+
 impl Command {
+    /// The request, if it asks for a lease.
+    pub(crate) fn acquire(&self) -> Option<&Acquire> {
+        match self {
+            Self::Acquire(acquire) | Self::JudgedAcquire { acquire, .. } => Some(acquire),
+            _ => None,
+        }
+    }
+
     /// The command without the fields that are newer than the format version of the cluster, so that every member can
     /// read its log entry.
     pub(crate) fn for_version(mut self, version: u8) -> Self {
@@ -225,7 +263,7 @@ pub(crate) struct Acquire {
     /// member doesn't know it ([`Self::version_min`]).
     #[serde(with = "Since::<SETS_VERSION>")]
     pub set: Option<NameSet>,
-    /// The program that it belongs to, if that is not simply its owner: see `sets/passing.rs`. The leader
+    /// The program that it belongs to, if that is not simply its owner: see `sets/sweep/`. The leader
     /// [removes](Command::for_version) it while a member doesn't know it.
     #[serde(with = "Since::<SETS_VERSION>")]
     pub program: Option<AgentName>,

@@ -3,7 +3,7 @@
 //! | number | always | for rule |
 //! | --- | --- | --- |
 //! | 1 | the holders of a name and their lease ids point at each other, and no lease id holds twice | L1 |
-//! | 2 | a waiter and its lease id point at each other, each waiter has a lease, a lock delay or an earlier waiter in its way, and the counts are right | L6 |
+//! | 2 | a waiter and its lease id point at each other, and the counts are right; before format 7, each waiter has a lease, a lock delay or an earlier waiter in its way | L6 |
 //! | 3 | no lease id that holds or waits is remembered as ended, or has a lock delay | L7 |
 //! | 4 | all tokens are different, later grants have larger tokens, and none is above the last token | L2, L3 |
 //! | 5 | the remembered ended ids are within their limit, in order, and not older than the horizon | L7 |

@@ -39,8 +39,8 @@
 //! - **L4, no lease ends early.** A command that ends a lease names its lease id. `Expire` also names the
 //!   token, and the term in which it was proposed.
 //! - **L6, the first waiter is next.** The step that frees a name also grants it to the first waiter, and to
-//!   the waiters behind it that are compatible. A waiter always has a lease, a lock delay or an earlier waiter in
-//!   its way.
+//!   the waiters behind it that are compatible. Among waiting sets, that step has a fixed budget, and the leader
+//!   finds the remaining grants (`sets/sweep/`).
 //! - **L7, duplicates are harmless.** A lease id that holds or waits gets the same answer again. A lease id
 //!   that has ended is never granted again; `tombstones.rs` proves that bounded memory is enough for this.
 //! - **L8, replicas are equal.** All maps are ordered, and only the entry, its index and its term decide.
@@ -122,7 +122,7 @@ pub use self::{
     outcome::NewHolder,
 };
 pub(crate) use self::{
-    command::{Acquire, BATCHES_VERSION, Command, DIAGNOSIS_VERSION, Entry, Owner},
+    command::{Acquire, BATCHES_VERSION, Command, DIAGNOSIS_VERSION, Entry, Owner, Verdict},
     event::Event,
     invariants::Violation,
     listings::LeaseView,
@@ -131,7 +131,7 @@ pub(crate) use self::{
     outcome::{CommandError, FinalState, Outcome},
     queries::{ExpiryTarget, LeaseIdState},
     queue::Waiter,
-    sets::SETS_VERSION,
+    sets::{Chains, Demand, SETS_VERSION, SWEEP_VERSION, Sweep},
     snapshot::TableSnapshot,
 };
 use self::{
@@ -188,6 +188,9 @@ pub(crate) struct LeaseTable {
     usage: Usage,
     memory_budget: MemoryBudget,
     limits: TableLimits,
+    /// For the checkers: the index of the last command from a sweep, and of the table that the sweep has looked at.
+    #[cfg(feature = "chaos")]
+    last_sweep: (u64, u64),
 }
 
 /// The plain leases of a name or its lock delay, and its queue.

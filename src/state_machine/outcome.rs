@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{HolderInfo, LockDelayInfo, RunInfo, SETS_VERSION};
+use super::{Acquire, HolderInfo, LockDelayInfo, RunInfo, SETS_VERSION};
 use crate::types::{
     AgentName, Mode, Name, Token,
     limits::{EXPIRE_MAX, METADATA_BYTES_MAX, PERMITS_MAX, RUN_PERIODS_KEPT, TTL_MAX},
@@ -13,7 +13,7 @@ use crate::types::{
 
 /// The result of a command.
 ///
-/// Encoded by position: append variants, never move or remove one. It contains no lease id, because a lease
+/// Encoded by position: append variants, never move or remove one. What is sent contains no lease id, because a lease
 /// id is a secret: everyone who knows it can release the lease.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Outcome {
@@ -79,6 +79,13 @@ pub(crate) enum Outcome {
     SetHeld { name: Name, holder: Box<HolderInfo> },
     /// The same as `InLockDelay` for an acquire with a set.
     SetInLockDelay { name: Name, lock_delay: LockDelayInfo },
+    /// This `Acquire` doesn't wait, and only waiters are in its way. Without a verdict, nothing changed. The leader finds the answer
+    /// for the caller (`sets/obstacles.rs`), so this is never sent.
+    #[serde(skip)]
+    BehindWaiters(Box<Acquire>),
+    /// `Grant`: whether none of its lease ids waits any more. It is never sent either.
+    #[serde(skip)]
+    Swept { is_complete: bool },
 }
 
 /// How a lease id ended.

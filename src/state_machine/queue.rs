@@ -168,12 +168,17 @@ impl LeaseTable {
         self.grant_to_waiter(ctx, name, waiter)
     }
 
-    /// Grants a name to the first waiters, as long as they are compatible with its holders. Removes a name
-    /// without holders, lock delay and waiters.
+    /// Grants a name that may have become free. Removes a name without holders, lock delay and waiters.
     pub(super) fn grant_to_next_waiters(&mut self, ctx: &mut ApplyContext<'_>, name: &Name) {
-        if !self.sets.waiters.is_empty() {
-            return self.grant_to_overlapping(ctx, [Freed::plain(name)]);
+        if self.sets.waiters.is_empty() {
+            self.grant_to_first_waiters(ctx, name);
+        } else {
+            self.grant_to_overlapping(ctx, [Freed::plain(name)]);
         }
+    }
+
+    /// The same if no set waits for the name. The first waiters get it, as long as they are compatible with its holders.
+    pub(super) fn grant_to_first_waiters(&mut self, ctx: &mut ApplyContext<'_>, name: &Name) {
         while let btree_map::Entry::Occupied(entry) = self.names.entry(name.clone()) {
             let state = entry.get();
             let Some(first) = state.queue.first() else {

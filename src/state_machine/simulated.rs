@@ -2,13 +2,25 @@
 
 use std::sync::Arc;
 
-use super::{LeaseTable, RareOptions, Tombstones};
+use super::{Command, LeaseTable, RareOptions, Tombstones};
 use crate::{
     runtime::injected_bug::{InjectedBug, injected, is_injected},
     types::{LeaseId, Mode, Token},
 };
 
 impl LeaseTable {
+    pub(super) fn note_sweep(&mut self, command: &Command) {
+        if let Command::Grant { swept_at, .. } | Command::JudgedAcquire { swept_at, .. } = command {
+            self.last_sweep = (self.applied, *swept_at);
+        }
+    }
+
+    /// If the last command is the result of a sweep: the index of the table that the sweep has looked at.
+    pub(crate) fn swept_at(&self) -> Option<u64> {
+        let (index, swept_at) = self.last_sweep;
+        (index == self.applied).then_some(swept_at)
+    }
+
     /// The mode and the options of a holder or waiter.
     pub(crate) fn options_of(&self, id: &LeaseId) -> Option<(Mode, RareOptions)> {
         let of_lease = self.lease(id).map(|view| (view.lease.mode, &view.lease.options));

@@ -276,7 +276,7 @@ impl LeaseTable {
                 return Err(contradiction(format!("the header says {expected} {what}, there are {found}")));
             }
         }
-        table.find_held_back();
+        table.ask_for_sweep();
         table.check_invariants()?;
         Ok(table)
     }

@@ -9,7 +9,7 @@
 //! | L1, L5 | no name has two holders that exclude each other, whichever sets or subtrees cover it |
 //! | L2 | tokens increase over all names |
 //! | L3 | the log grants what the client asked for and believes it holds, and nothing else; `holder` and `is_current` are linearizable |
-//! | L6 | a request passes a waiter only as the queue rule allows, and a plain request does pass the sets that wait for it; the entry that removes a waiter's last obstacle grants it; every program finishes |
+//! | L6 | a request passes a waiter only as the queue rule allows, and does pass the waiters that wait for it; a waiter without an obstacle is granted at once, or by the leader's next sweep; every program finishes |
 //! | L10 | the watcher of a name or a prefix sees each set that covers one of its names |
 //!
 //! The checkers have their own code for overlap and for the queue rule, in `src/chaos/history/sets.rs` and
@@ -22,12 +22,14 @@ use std::{
 };
 
 use leasehold::{
-    chaos::{Failure, FaultPlan, InjectedBug, Report, Sim, check, workload},
+    chaos::{Failure, FaultPlan, InjectedBug, NemesisOp, Report, Sim, check, workload},
+    errors::AcquireError,
     leases::Mode,
 };
 
 use crate::{
-    S,
+    MS, S,
+    cluster::find_leader,
     seeds::{run_seeds, seeds},
 };
 
@@ -124,4 +126,44 @@ fn programs_never_finish_if_no_request_passes_a_set() {
         failure.is_some_and(|failure| failure.history.probes.iter().any(|probe| probe.granted.is_none()))
     };
     assert!((0..10).any(hangs));
+}
+
+#[test]
+fn try_acquire_passes_a_set_only_for_the_holder_that_it_waits_for() {
+    let script = async |sim: Sim| {
+        let [holder, backup, other] = [sim.ready(0).await, sim.ready(1).await, sim.ready(2).await];
+        let _held = holder.acquire("a").await.unwrap();
+        let mut set = Box::pin(backup.lease_all(["a", "b", "c", "d"]).acquire());
+        futures_util::future::select(&mut set, Box::pin(sim.sleep(S))).await;
+
+        let Err(AcquireError::Held { holder: lease, .. }) = other.try_acquire("b").await else { panic!() };
+        assert_eq!((&lease.agent, lease.waiter_ahead.as_ref()), (holder.name(), Some(backup.name())));
+        let _plain = holder.try_acquire("b").await.unwrap();
+        assert_eq!(holder.lease_any(["b", "c"]).try_acquire().await.unwrap().name().as_str(), "c");
+    };
+    assert_eq!(check::all(&Sim::builder().agents(3).run(script).unwrap().history), []);
+}
+
+/// The leader dies in each millisecond from the request to its grant. So its search or its entry is lost, or the next leader commits it.
+#[test]
+fn holder_passes_a_set_although_the_leader_changes_during_the_sweep() {
+    for delay in 0..12 {
+        let script = async move |sim: Sim| {
+            let leader = find_leader(&sim).await;
+            let [holder, backup] = [sim.ready((leader + 1) % 3).await, sim.ready((leader + 2) % 3).await];
+            let _held = holder.acquire("a").await.unwrap();
+            let mut set = Box::pin(backup.lease_all(["a", "b"]).acquire());
+            futures_util::future::select(&mut set, Box::pin(sim.sleep(S))).await;
+
+            let crash = async {
+                sim.sleep(delay * MS).await;
+                sim.nemesis(NemesisOp::Crash(leader));
+            };
+            let (second, ()) =
+                futures_util::future::join(holder.lease("b").wait_at_most(5 * S).acquire(), crash).await;
+            second.unwrap().check().unwrap();
+        };
+        let report = Sim::builder().agents(3).run(script).unwrap();
+        assert_eq!(check::l6(&report.history), []);
+    }
 }

@@ -114,7 +114,11 @@ fn waits_time_out_as_usual_while_their_cancellations_are_slow() {
 
         let is_timeout = |result| matches!(result, &Err(AcquireError::TimedOut { .. }));
         let timeouts: Vec<_> = results.iter().map(is_timeout).collect();
-        assert_eq!(timeouts, [true, true, true, true, false, true, true, true], "only the job differs: {results:?}");
+        assert_eq!(
+            timeouts,
+            [true, true, true, true, false, true, true, true],
+            "only the job differs: {results:?}"
+        );
         sim.sleep(3 * S).await;
         assert_eq!(cluster.inspect("held").await.unwrap().waiter_count, 0);
     });

@@ -139,7 +139,8 @@ impl LimitedAgent {
             r#"{{"name": "{name}", "agent": "a{number}", "lease_id": "0123456789abcdef{number:016x}", "wait_ms": 30000}}"#
         );
         let head = format!("Host: localhost\r\nConnection: close\r\nAuthorization: Bearer {TOKEN}");
-        let request = format!("POST /v1/acquire HTTP/1.1\r\n{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+        let request =
+            format!("POST /v1/acquire HTTP/1.1\r\n{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
 
         let mut stream = TcpStream::connect(&self.http).unwrap();
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
@@ -241,7 +242,9 @@ fn acquire_over_http_is_told_to_retry_later_if_it_lacks_files_to_wait() {
     // A refused client may have left a file free.
     let _last_files = [(); 2].map(|()| TcpStream::connect(&agent.http).unwrap());
     let refusal = answer("orders", 1);
-    for part in ["HTTP/1.1 429", "retry-after: 1", r#""position":1"#, r#""effect":"unknown""#, "64 open files"] {
+    for part in
+        ["HTTP/1.1 429", "retry-after: 1", r#""position":1"#, r#""effect":"unknown""#, "64 open files"]
+    {
         assert!(refusal.contains(part), "{part}: {refusal}");
     }
     assert!(answer("free", 2).starts_with("HTTP/1.1 200"));

@@ -160,9 +160,11 @@ impl LeaderHandler {
             Ok(Entry { wall_unix_ms, command: command.for_version(version) })
         };
         let commands = commands.into_iter().map(check).collect();
-        let results = self.consensus.propose_all(commands).await;
+        let mut results = self.consensus.propose_all(commands).await;
         let duration = self.clock.now().since(proposed_at);
         results.iter().flatten().for_each(|_| crate::metrics::record_commit(duration));
+
+        self.lessor.decide_all(&mut results, wall_unix_ms).await;
         results
     }
 

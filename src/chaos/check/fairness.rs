@@ -1,4 +1,5 @@
-//! Rule L6: fairness. `queues.rs` has the queue rule, `takeover.rs` the time for which a dead process may block a name, and this
+//! Rule L6: fairness. `queues.rs` has the queue rule, `sweeps.rs` the time that the leader may take for a grant,
+//! `takeover.rs` the time for which a dead process may block a name, and this
 //! file follows the log.
 
 use std::{
@@ -9,6 +10,7 @@ use std::{
 use super::{
     Violation,
     queues::{LockDelay, Queues, Request},
+    sweeps::DueGrants,
     takeover::late_expiries,
 };
 use crate::{
@@ -21,7 +23,7 @@ use crate::{
 /// Waiters are granted in order, for every name that they cover. A request passes an earlier waiter only if that one waits
 /// for it. Other exceptions are the successor of a transferred or revoked lease, and before format 7 the last holder of a name
 /// that is closed by a lock delay. A closed name opens when the delay is over. The entry that removes the last obstacle of a waiter grants
-/// its lease. After all faults are undone, each name and set is granted within a bound, and the leases and waiters of a dead
+/// its lease; among sets, the leader's next sweep may do that instead. After all faults are undone, each name and set is granted within a bound, and the leases and waiters of a dead
 /// process end within their own ttl.
 #[must_use]
 pub fn l6(history: &History) -> Vec<Violation> {
@@ -29,7 +31,7 @@ pub fn l6(history: &History) -> Vec<Violation> {
     let mut replay = Replay::new(history);
     for (index, entry) in &history.log {
         let violation = |text: String| Violation::new("L6", entry.at, format!("entry {index} {text}"));
-        found.extend(replay.apply(entry).into_iter().map(violation));
+        found.extend(replay.apply(*index, entry).into_iter().map(violation));
     }
     for probe in &history.probes {
         let late = probe.granted.is_none_or(|granted| granted > probe.from + probe.within);
@@ -55,6 +57,9 @@ struct Replay<'a> {
     revoked: BTreeMap<Token, Option<&'a AgentName>>,
     /// The lists of the requests for any one name that were granted. The log lacks the list if one didn't wait.
     lists: BTreeMap<LeaseId, &'a RecordedSet>,
+    /// The queues after each entry that a sweep has looked at. `None` until the replay is there.
+    swept: BTreeMap<u64, Option<Queues<'a>>>,
+    due: DueGrants,
 }
 
 /// What has happened in the present entry.
@@ -62,6 +67,7 @@ struct Replay<'a> {
 struct EntryState<'a> {
     /// Whether a lock delay admits the last holder, as before format 7.
     exempts_last_holder: bool,
+    swept_at: Option<u64>,
     /// Waiters that may be granted before all others.
     chosen: BTreeSet<LeaseId>,
     /// Names that were opened, and whether that is too early for all agents but the last holder.
@@ -77,12 +83,25 @@ impl<'a> Replay<'a> {
             (CallResponse::Granted(id, _), Some(set)) if set.is_any => Some((*id, set)),
             _ => None,
         });
-        Self { history, queues: Queues::default(), revoked: BTreeMap::new(), lists: lists.collect() }
+        let swept = history.log.values().filter_map(|entry| Some((entry.swept_at?, None))).collect();
+        let due = DueGrants::new(history);
+        Self {
+            history,
+            queues: Queues::default(),
+            revoked: BTreeMap::new(),
+            lists: lists.collect(),
+            swept,
+            due,
+        }
     }
 
     /// Applies an entry. Returns its violations.
-    fn apply(&mut self, entry: &'a LoggedEntry) -> Vec<String> {
-        let mut state = EntryState { exempts_last_holder: entry.version < 7, ..EntryState::default() };
+    fn apply(&mut self, index: u64, entry: &'a LoggedEntry) -> Vec<String> {
+        let mut state = EntryState {
+            exempts_last_holder: entry.version < 7,
+            swept_at: entry.swept_at,
+            ..EntryState::default()
+        };
         for changed in &entry.changes {
             let (Some(name), Some(scope)) = (changed.change.kind.name(), changed.scope()) else { continue };
             let request =
@@ -122,6 +141,9 @@ impl<'a> Replay<'a> {
         let early = opened.iter().filter(|(_, (_, early))| *early);
         violations.extend(early.map(|(name, _)| format!("opens {name} before its lock delay is over")));
         violations.extend(self.withheld_grants(entry, &passing));
+        if let Some(queues) = self.swept.get_mut(&index) {
+            *queues = Some(self.queues.clone());
+        }
         violations
     }
 
@@ -138,7 +160,10 @@ impl<'a> Replay<'a> {
         }
         let waiters =
             self.queues.waiters.all().filter(|waiter| scope.is_none_or(|it| it.overlaps(waiter.scope)));
-        waiters.filter(|waiter| self.queues.must_pass(waiter)).map(|waiter| waiter.id()).collect()
+        waiters
+            .filter(|waiter| waiter.is_plain() && self.queues.must_pass(waiter, waiter.scope))
+            .map(|waiter| waiter.id())
+            .collect()
     }
 
     fn grant(&mut self, state: &mut EntryState<'a>, name: &'a Name, lease: Request<'a>) {
@@ -149,14 +174,19 @@ impl<'a> Replay<'a> {
         let lease = Request { arrival: waiter.map_or(lease.arrival, |waiter| waiter.arrival), ..lease };
         let opened = scope.plain_name().and_then(|name| state.opened.remove(name));
         let is_last_holder = opened.is_some_and(|(closed, early)| {
-            let is_last_holder = state.exempts_last_holder && closed.agent == agent && !self.revoked.contains_key(&closed.token);
+            let is_last_holder = state.exempts_last_holder
+                && closed.agent == agent
+                && !self.revoked.contains_key(&closed.token);
             if early && !is_last_holder {
                 wrong.push(format!("opens {name} for {agent} before its lock delay is over"));
             }
             is_last_holder
         });
         if let Some((name, closed)) = self.queues.closed_name(scope) {
-            wrong.push(format!("grants {name} to {agent}, but it is closed after a lease of {}", closed.agent));
+            wrong.push(format!(
+                "grants {name} to {agent}, but it is closed after a lease of {}",
+                closed.agent
+            ));
         }
         if let Some(other) = self.queues.excluding(&lease, scope).first() {
             wrong.push(format!("grants {scope} to {agent}, but {} holds {}", other.agent, other.scope));
@@ -164,7 +194,7 @@ impl<'a> Replay<'a> {
         if lease.changed.from_queue && waiter.is_none() {
             wrong.push(format!("grants {scope} to a waiter that is not in the queue"));
         } else if !(state.chosen.contains(&lease.id()) || is_last_holder && waiter.is_none()) {
-            wrong.extend(self.overtaken_waiter(waiter.unwrap_or(lease), scope));
+            wrong.extend(self.overtaken_waiter(waiter.unwrap_or(lease), scope, state.swept_at));
         }
         if waiter.is_none() {
             wrong.extend(self.skipped_name(&lease, name));
@@ -173,10 +203,21 @@ impl<'a> Replay<'a> {
         self.queues.holders.insert(lease);
     }
 
-    /// An earlier waiter that must get a part of this scope before the request.
-    fn overtaken_waiter(&self, request: Request<'a>, scope: Scope<'a>) -> Option<String> {
+    /// An earlier waiter that must get a part of this scope before the request. For the result of a sweep, the queues count that the
+    /// sweep has seen. A request that doesn't wait takes its place among the waiters at that moment.
+    fn overtaken_waiter(
+        &self,
+        request: Request<'a>,
+        scope: Scope<'a>,
+        swept_at: Option<u64>,
+    ) -> Option<String> {
+        let seen = swept_at.and_then(|index| self.swept.get(&index)?.as_ref()).unwrap_or(&self.queues);
+        let may_pass = |waiter: &Request<'a>| {
+            let is_unseen = swept_at.is_some_and(|index| waiter.arrival > index);
+            seen.may_pass(&request, waiter) || is_unseen && !(request.is_plain() && waiter.is_plain())
+        };
         let mut ahead = self.queues.ahead_of(&request, scope).into_iter();
-        let waiter = ahead.find(|waiter| !self.queues.may_pass(&request, waiter))?;
+        let waiter = ahead.find(|waiter| !may_pass(waiter))?;
         Some(format!(
             "grants {scope} to {}, before {}, which waits for {} since entry {}",
             request.agent, waiter.agent, waiter.scope, waiter.arrival
@@ -213,29 +254,37 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// The waiters that this entry had to grant.
-    fn withheld_grants(&self, entry: &'a LoggedEntry, passing: &BTreeSet<LeaseId>) -> Vec<String> {
+    /// The waiters that had to be granted by this entry at the latest.
+    fn withheld_grants(&mut self, entry: &'a LoggedEntry, passing: &BTreeSet<LeaseId>) -> Vec<String> {
         let waiters = &self.queues.waiters;
         // With sets, a change can free a waiter for any other name.
-        let candidates: Vec<_> =
-            if waiters.has_sets() || entry.changes.iter().any(|changed| changed.set.is_some()) {
-                waiters.all().collect()
-            } else {
-                let names: BTreeSet<_> =
-                    entry.changes.iter().filter_map(|changed| changed.change.kind.name()).collect();
-                let first_waiter = |name| waiters.overlapping(Scope::of_name(name)).first().copied();
-                names.into_iter().filter_map(first_waiter).collect()
-            };
+        let has_sets = waiters.has_sets() || entry.changes.iter().any(|changed| changed.set.is_some());
+        let may_need_sweep = entry.version >= 7 && (has_sets || entry.swept_at.is_some());
+        let candidates: Vec<_> = if has_sets || may_need_sweep || !self.due.is_empty() {
+            waiters.all().collect()
+        } else {
+            let names: BTreeSet<_> =
+                entry.changes.iter().filter_map(|changed| changed.change.kind.name()).collect();
+            let first_waiter = |name| waiters.overlapping(Scope::of_name(name)).first().copied();
+            names.into_iter().filter_map(first_waiter).collect()
+        };
         let withheld = |waiter: Request<'a>| {
-            let must_pass = passing.contains(&waiter.id()) && self.queues.must_pass(&waiter);
-            let mut choices = waiter.choices().into_iter();
-            let scope = choices.find(|scope| must_pass || self.queues.is_free_for(&waiter, *scope))?;
-            Some(format!(
-                "does not grant {scope} to {}, which waits for it since entry {}",
-                waiter.agent, waiter.arrival
+            let must_pass = entry.version >= 7 || passing.contains(&waiter.id());
+            let scope = waiter.choices().into_iter().find(|scope| {
+                if must_pass {
+                    self.queues.must_pass(&waiter, *scope)
+                } else {
+                    self.queues.is_free_for(&waiter, *scope)
+                }
+            })?;
+            let (agent, arrival) = (waiter.agent, waiter.arrival);
+            Some((
+                waiter.id(),
+                format!("does not grant {scope} to {agent}, which waits for it since entry {arrival}"),
             ))
         };
-        candidates.into_iter().filter_map(withheld).collect()
+        let withheld = candidates.into_iter().filter_map(withheld).collect();
+        self.due.overdue(entry, may_need_sweep, withheld)
     }
 
     fn first_waiter_of(&self, agent: &AgentName, scope: Scope<'a>) -> Option<LeaseId> {

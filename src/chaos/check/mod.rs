@@ -37,6 +37,7 @@ mod queues;
 mod replicas;
 mod set_coverage;
 mod succession;
+mod sweeps;
 mod takeover;
 mod tokens;
 mod watches;

@@ -5,8 +5,8 @@
 //! limits: plain requests for one name keep their order, and a set doesn't pass a waiter on the strength of a set that asked
 //! later than this waiter.
 //!
-//! A plain request must pass, or programs that take names in one order could deadlock. For a set, the table may give up the
-//! search, so the checker doesn't demand it.
+//! A plain request must pass, or programs that take names in one order could deadlock. A set must pass from format 7 on. Before,
+//! the table may give up the search.
 //!
 //! The checkers share no code with the lease table for this rule and for overlap, so that its mistakes can't hide in them.
 
@@ -59,7 +59,7 @@ impl<'a> Request<'a> {
 }
 
 /// Leases or waiters.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Requests<'a> {
     /// Those of one name, in order. A history without sets needs no search.
     by_name: BTreeMap<&'a Name, Vec<Request<'a>>>,
@@ -110,6 +110,7 @@ impl<'a> Requests<'a> {
     }
 }
 
+#[derive(Clone)]
 pub(super) struct LockDelay<'a> {
     pub(super) until: Duration,
     /// The last holder.
@@ -117,7 +118,7 @@ pub(super) struct LockDelay<'a> {
     pub(super) token: Token,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Queues<'a> {
     pub(super) holders: Requests<'a>,
     pub(super) waiters: Requests<'a>,
@@ -157,13 +158,12 @@ impl<'a> Queues<'a> {
         self.closed_name(scope).is_some() || !self.excluding(request, scope).is_empty()
     }
 
-    /// Whether this is a plain request with only sets in its way, which all wait for it.
-    pub(super) fn must_pass(&self, request: &Request<'a>) -> bool {
-        let waits_for_it =
-            |waiter: &Request<'a>| !waiter.is_plain() && self.waits_for(waiter, request, |next| *next);
-        request.is_plain()
-            && !self.is_blocked(request, request.scope)
-            && self.ahead_of(request, request.scope).iter().all(waits_for_it)
+    /// Whether only waiters keep the request from this scope, which all wait for it.
+    pub(super) fn must_pass(&self, request: &Request<'a>, scope: Scope<'a>) -> bool {
+        let waits_for_it = |waiter: &Request<'a>| {
+            !(request.is_plain() && waiter.is_plain()) && self.waits_for(waiter, request, |next| *next)
+        };
+        !self.is_blocked(request, scope) && self.ahead_of(request, scope).iter().all(waits_for_it)
     }
 
     /// Whether the request may pass this earlier waiter. The table may take a waiter for an exclusive one, if it asks for a

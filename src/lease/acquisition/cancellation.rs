@@ -14,7 +14,10 @@ use std::time::Duration;
 use super::Acquisition;
 use crate::{
     error::AcquireError,
-    lease::{cancel_on_drop::{CancelOnDrop, cancel_timeout}, renewer::WaiterHandle},
+    lease::{
+        cancel_on_drop::{CancelOnDrop, cancel_timeout},
+        renewer::WaiterHandle,
+    },
     rpc::{Cause, RequestError},
     runtime,
 };
@@ -34,9 +37,15 @@ impl Acquisition {
     }
 
     /// The same for an attempt that has a place in the queue. It ends the renewals.
-    pub(super) async fn leave_queue(&self, cancel: CancelOnDrop, waiter: WaiterHandle, reason: AcquireError) -> AcquireError {
+    pub(super) async fn leave_queue(
+        &self,
+        cancel: CancelOnDrop,
+        waiter: WaiterHandle,
+        reason: AcquireError,
+    ) -> AcquireError {
         // A grant to the waiter of a job would count as a run, which its caller must know.
-        let is_ordinary = matches!(reason, AcquireError::TimedOut { .. }) && !self.job.has_period() && waiter.is_renewed();
+        let is_ordinary =
+            matches!(reason, AcquireError::TimedOut { .. }) && !self.job.has_period() && waiter.is_renewed();
         drop(waiter);
         if !is_ordinary {
             return self.give_up(cancel, reason).await;

@@ -105,7 +105,14 @@ impl Renewer {
     ) -> WaiterHandle {
         let (lost, receiver) = watch::channel(false);
         let next_renewal = sent + ttl / RENEWALS_PER_TTL;
-        let waiter = WaiterEntry { ttl, next_renewal, renewed_at: sent, lost, last_poll: self.clock.now(), renewals: 0 };
+        let waiter = WaiterEntry {
+            ttl,
+            next_renewal,
+            renewed_at: sent,
+            lost,
+            last_poll: self.clock.now(),
+            renewals: 0,
+        };
         // If the agent or client stops, its requests fail. So the waiting future fails too.
         let state = self.lock();
         if !state.is_stopped {

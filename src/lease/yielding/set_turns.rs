@@ -1,6 +1,6 @@
 //! [`SetTurns`]: a holder that has yielded to a waiting set doesn't ask for its name again before that set has had its turn.
 //!
-//! A request passes a set that its own deadlock group blocks (`src/state_machine/sets/passing.rs`). For example, one process holds
+//! A request passes a set that its own deadlock group blocks (`src/state_machine/sets/sweep/mod.rs`). For example, one process holds
 //! "db/a" and "db/b", and a backup waits for the subtree "db". The holder of "db/a" yields, asks again, and passes the backup because of
 //! "db/b". Then the other holder does the same, and so on for ever.
 //!

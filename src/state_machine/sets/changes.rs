@@ -3,7 +3,7 @@
 //! | from | to | function |
 //! | --- | --- | --- |
 //! | a request | a waiter or a lease | `acquire_set` |
-//! | a waiter | a lease | `take_set_waiter`, then `grant_set`; `turns.rs` decides when |
+//! | a waiter | a lease | `take_set_waiter`, then `grant_set`; `turns.rs` and `grants.rs` decide when |
 //! | a waiter | its end | `remove_set_waiter` |
 //! | a lease | its end | `end_set_lease` |
 //!
@@ -12,11 +12,11 @@
 
 use std::sync::Arc;
 
-use super::{Demand, Freed, SETS_VERSION, SetLease, SetWaiter, search::Findings};
+use super::{Demand, Freed, SETS_VERSION, SetLease, SetWaiter};
 use crate::{
     state_machine::{
         Acquire, CommandError, EndReason, FinalState, LeaseLocation, LeaseTable, Outcome, Revocation,
-        acquire::Placement, apply::ApplyContext,
+        Verdict, acquire::Placement, apply::ApplyContext,
     },
     types::{Name, NameSet, Token},
 };
@@ -28,19 +28,20 @@ impl LeaseTable {
         ctx: &mut ApplyContext<'_>,
         acquire: &Acquire,
         set: &NameSet,
+        verdict: Option<Verdict>,
     ) -> Result<Outcome, Outcome> {
         if self.version() < SETS_VERSION {
             return Err(Outcome::Refused(CommandError::NoSetsYet));
         }
 
-        let demand = Demand::of_acquire(acquire, ctx.index);
-        if let Some([first, ..]) = self.grantable(&demand, &mut Findings::default()) {
+        let demand = Demand::of_new(acquire);
+        if let Some([first, ..]) = self.choice_of_new(&demand, verdict) {
             let request = self.accept_set(ctx, acquire, set, Placement::Grant)?;
             self.grant_set(ctx, request, &first.name, false);
             return Ok(self.answer_to_accepted(acquire));
         }
         if !acquire.wait {
-            return Err(self.obstacle(&demand).unwrap_or(Outcome::NotHeld));
+            return self.refuse(acquire, verdict);
         }
 
         let ahead = self.most_sets_waiting_for_a_member(set);
@@ -48,8 +49,7 @@ impl LeaseTable {
         self.insert_set_waiter(request);
         ctx.events.push(acquire.queued_event(set.first().clone()));
 
-        // A new waiter may close a circle, which a grant then breaks (`passing.rs`).
-        self.grant_to_held_back(ctx, &acquire.lease_id);
+        self.give_old_turns_on_circle(ctx, &acquire.lease_id);
         Ok(self.answer_to_accepted(acquire))
     }
 
@@ -141,7 +141,6 @@ impl LeaseTable {
         self.waiter_count = self.waiter_count.saturating_sub(1);
         self.programs.remove_waiter(&waiter.waiter);
         self.sets.wanted.remove(&waiter.set, order);
-        self.sets.held_back.sets.remove(&order);
         Some(waiter)
     }
 
@@ -155,7 +154,7 @@ impl LeaseTable {
         let Some(SetWaiter { set, waiter }) = self.take_set_waiter(order) else { return Vec::new() };
         self.usage.remove_set(&set, &waiter.owner, waiter.extra_bytes());
         self.note_left_queue(ctx, set.first(), &waiter, reason, Some(set.clone()));
-        Freed::by_waiter(set.members(), waiter.mode)
+        Freed::of_set(set.members(), waiter.mode, order)
     }
 
     /// Ends a lease. In the same step, the caller has to [give a turn](Self::grant_to_overlapping) to the waiters.
@@ -170,7 +169,7 @@ impl LeaseTable {
         self.sets.held.remove(set, token.get());
         self.usage.remove_set(set, &lease.owner, lease.extra_bytes());
         self.note_ended(ctx, set.first(), lease, (reason, None), Some(set.clone()));
-        Freed::by_lease(set.members(), lease.mode)
+        Freed::of_set(set.members(), lease.mode, 0)
     }
 
     /// Revokes the set with this token. `None` if no such set covers the name.

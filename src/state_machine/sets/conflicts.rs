@@ -6,14 +6,13 @@
 
 use std::sync::Arc;
 
-use super::{SetLease, SetWaiter, index::below, programs::Program};
+use super::{Lane, SWEEP_VERSION, SetLease, SetWaiter, index::below, programs::Program};
 use crate::{
     runtime::injected_bug::injected,
     state_machine::{
-        Acquire, HolderInfo, LeaseLocation, LeaseRecord, LeaseTable, LockDelayInfo, NameState, Outcome,
-        WaitQueue, Waiter,
+        Acquire, LeaseLocation, LeaseRecord, LeaseTable, LockDelay, NameState, Verdict, WaitQueue, Waiter,
     },
-    types::{LeaseId, Mode, Name, NameSet, SetMember, Token},
+    types::{LeaseId, Mode, Name, NameSet, SetMember},
 };
 
 /// What an acquire or a waiter asks for.
@@ -34,7 +33,8 @@ enum Names {
 }
 
 impl Demand {
-    pub(crate) fn of_acquire(acquire: &Acquire, index: u64) -> Self {
+    /// A new request is behind all waiters.
+    pub(crate) fn of_new(acquire: &Acquire) -> Self {
         Self {
             lease_id: acquire.lease_id,
             names: acquire
@@ -43,7 +43,7 @@ impl Demand {
                 .map_or_else(|| Names::Plain(SetMember::plain(&acquire.name)), Names::Set),
             mode: acquire.mode,
             program: Program::new(&acquire.owner, acquire.program.as_ref()),
-            order: index,
+            order: u64::MAX,
         }
     }
 
@@ -55,13 +55,27 @@ impl Demand {
         Self::of_waiter(Names::Set(waiter.set.clone()), &waiter.waiter)
     }
 
+    /// What a lease has asked for. A plain one counts as earlier than all waiters.
+    pub(super) fn of_holder(name: &Name, lease: &LeaseRecord) -> Self {
+        let names = Names::Plain(SetMember::plain(name));
+        Self { lease_id: lease.lease_id, names, mode: lease.mode, program: lease.program(), order: 0 }
+    }
+
+    pub(super) fn of_set_lease(held: &SetLease) -> Self {
+        let names = Names::Set(held.set.clone());
+        Self { names, order: held.asked_at_index, ..Self::of_holder(held.set.first(), &held.lease) }
+    }
+
+    /// A lock delay excludes the same as an exclusive lease.
+    pub(super) fn of_lock_delay(name: &Name, delay: &LockDelay) -> Self {
+        let names = Names::Plain(SetMember::plain(name));
+        let program = Program::new(&delay.owner, None);
+        Self { lease_id: delay.lease_id, names, mode: Mode::Exclusive, program, order: 0 }
+    }
+
     fn of_waiter(names: Names, waiter: &Waiter) -> Self {
         let (lease_id, mode, order) = (waiter.lease_id, waiter.mode, waiter.queued_at_index);
         Self { lease_id, names, mode, program: waiter.program(), order }
-    }
-
-    pub(super) fn into_exclusive(self) -> Self {
-        Self { mode: Mode::Exclusive, ..self }
     }
 
     /// A waiter for a permit waits for all holders of its name.
@@ -86,8 +100,11 @@ impl Demand {
 
     /// The parts of which it needs one: all of its members together, or each alone.
     pub(super) fn choices(&self) -> impl Iterator<Item = &[SetMember]> {
-        let is_any = matches!(&self.names, Names::Set(set) if set.is_any());
-        self.members().chunks(if is_any { 1 } else { usize::MAX })
+        self.members().chunks(if self.is_any() { 1 } else { usize::MAX })
+    }
+
+    pub(super) fn is_any(&self) -> bool {
+        matches!(&self.names, Names::Set(set) if set.is_any())
     }
 }
 
@@ -108,14 +125,6 @@ impl Blocker<'_> {
             Self::LockDelay => None,
         }
     }
-}
-
-/// How far to go in each line of waiting sets.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Reach {
-    WholeLine,
-    /// The rest of the line waits for that one.
-    FirstExclusive,
 }
 
 fn conflicts(mode: Mode, other: Mode) -> bool {
@@ -191,7 +200,13 @@ impl LeaseTable {
 
     pub(super) fn is_blocked(&self, members: &[SetMember], mode: Mode) -> bool {
         injected!(PartialGrant => let members = &members[..1]);
-        members.iter().any(|member| self.blockers(member, mode).next().is_some())
+        members.iter().any(|member| {
+            // A shared lease on the same subtree saves the look at everything below it, for each of thousands of readers.
+            let may_join = member.is_subtree
+                && mode == Mode::Shared
+                && self.sets.held.lane(member.name.as_str(), true).is_some_and(Lane::has_shared);
+            !may_join && self.blockers(member, mode).next().is_some()
+        })
     }
 
     /// The first waiters of the plain queues in which an earlier waiter conflicts with a request. A queue is in the way of a
@@ -214,93 +229,61 @@ impl LeaseTable {
         member: &'a SetMember,
         mode: Mode,
         orders: std::ops::Range<u64>,
-        reach: Reach,
     ) -> impl Iterator<Item = (&'a Name, &'a SetWaiter)> {
         let (from, before) = (orders.start, orders.end);
         injected!(SetOvertaken => let before = 0);
         self.sets.wanted.overlapping(member).flat_map(move |lane| {
-            let last = match reach {
-                Reach::WholeLine => u64::MAX,
-                Reach::FirstExclusive => lane.first_exclusive().unwrap_or(u64::MAX),
-            };
-            let earlier =
-                lane.conflicting_from(from, mode).take_while(move |order| *order < before && *order <= last);
+            let earlier = lane.conflicting_from(from, mode).take_while(move |order| *order < before);
             let name = lane.name.max(&member.name);
             earlier.filter_map(move |order| Some((name, &**self.sets.waiters.get(&order)?)))
         })
     }
 
-    /// The earlier waiters that conflict with these members of a request, each with a name that both cover. A plain queue
-    /// counts as its first waiter.
-    pub(super) fn waiters_ahead<'a>(
-        &'a self,
-        members: &'a [SetMember],
-        demand: &'a Demand,
-        reach: Reach,
-    ) -> impl Iterator<Item = (&'a Name, Demand)> {
-        members.iter().flat_map(move |member| {
-            let queues = self.queues_ahead(member, demand);
-            let sets = self.sets_ahead(member, demand.mode, 0..demand.order, reach);
-            let queues = queues.map(|(name, first)| (name, Demand::of_plain(name, first)));
-            queues.chain(sets.map(|(name, other)| (name, Demand::of_set(other))))
-        })
-    }
-
+    /// An earlier waiter that conflicts with these members of a request, with a name that both cover. A plain queue counts as its
+    /// first waiter.
     pub(super) fn first_waiter_ahead<'a>(
         &'a self,
         members: &'a [SetMember],
         demand: &'a Demand,
     ) -> Option<(&'a Name, Demand)> {
-        self.waiters_ahead(members, demand, Reach::WholeLine).next()
-    }
-
-    /// The answer to a request that doesn't wait: what is in its way. `None` if nothing is.
-    pub(crate) fn obstacle(&self, demand: &Demand) -> Option<Outcome> {
-        // Any holder of a plain name is reported, also one that only a waiter conflicts with.
-        let mode = demand.plain_name().map_or(demand.mode, |_| Mode::Exclusive);
-        let (name, obstacle) =
-            self.first_blocker(demand, mode).or_else(|| self.blocker_of_waiter_ahead(demand))?;
-        Some(match (demand.plain_name(), obstacle) {
-            (Some(_), Obstacle::Holder(holder)) => Outcome::Held(holder),
-            (Some(_), Obstacle::LockDelay(lock_delay)) => Outcome::InLockDelay(lock_delay),
-            (None, Obstacle::Holder(holder)) => Outcome::SetHeld { name, holder },
-            (None, Obstacle::LockDelay(lock_delay)) => Outcome::SetInLockDelay { name, lock_delay },
+        members.iter().find_map(move |member| {
+            let queues =
+                self.queues_ahead(member, demand).map(|(name, first)| (name, Demand::of_plain(name, first)));
+            let sets = self.sets_ahead(member, demand.mode, 0..demand.order);
+            queues.chain(sets.map(|(name, other)| (name, Demand::of_set(other)))).next()
         })
     }
 
-    fn first_blocker(&self, demand: &Demand, mode: Mode) -> Option<(Name, Obstacle)> {
-        let (name, blocker) =
-            demand.members().iter().find_map(|member| self.blockers(member, mode).next())?;
-        let holder =
-            |token: Token| Some(Obstacle::Holder(Box::new(self.lease_with_token(name, token)?.info())));
-        let obstacle = match blocker {
-            Blocker::Lease(lease) => holder(lease.token),
-            Blocker::Set(held) => holder(held.lease.token),
-            Blocker::LockDelay => self.lock_delay(name).map(Obstacle::LockDelay),
-        };
-        Some((name.clone(), obstacle?))
+    pub(super) fn has_waiter_ahead(&self, members: &[SetMember], demand: &Demand) -> bool {
+        // The sets first: many shared waiters are in a plain queue only behind one of those, or behind a lease.
+        members.iter().any(|member| self.sets_ahead(member, demand.mode, 0..demand.order).next().is_some())
+            || members.iter().any(|member| self.queues_ahead(member, demand).next().is_some())
     }
 
-    /// Follows the earlier waiters to a lease or a lock delay. Each step goes back in the log, so there is an end.
-    fn blocker_of_waiter_ahead(&self, demand: &Demand) -> Option<(Name, Obstacle)> {
-        let (name, mut ahead) = self.first_waiter_ahead(demand.members(), demand)?;
-        let agent = self.waiter(&ahead.lease_id)?.owner.agent.clone();
-        loop {
-            if let Some((_, mut obstacle)) = self.first_blocker(&ahead, ahead.mode) {
-                if let Obstacle::Holder(holder) = &mut obstacle {
-                    // The lease may be on a name that the caller has no permission to read.
-                    (holder.metadata, holder.set) = Default::default();
-                    holder.waiter_ahead = Some(agent);
-                }
-                return Some((name.clone(), obstacle));
-            }
-            let (_, next) = self.first_waiter_ahead(ahead.members(), &ahead)?;
-            ahead = next;
+    /// The first choice of a request that no lease, no lock delay and no earlier waiter is in the way of. With the leader's
+    /// verdict, one choice passes the waiters.
+    pub(super) fn free_choice<'a>(
+        &self,
+        demand: &'a Demand,
+        verdict: Option<Verdict>,
+    ) -> Option<&'a [SetMember]> {
+        let is_free = |&(choice, members): &(u16, &[SetMember])| {
+            let passes = verdict == Some(Verdict::Passes { choice });
+            !self.is_blocked(members, demand.mode) && (passes || !self.has_waiter_ahead(members, demand))
+        };
+        (0..).zip(demand.choices()).find(is_free).map(|(_, members)| members)
+    }
+
+    /// The members that a new request is granted at once: all, or one of them if it asks for any.
+    pub(in crate::state_machine) fn choice_of_new<'a>(
+        &self,
+        demand: &'a Demand,
+        verdict: Option<Verdict>,
+    ) -> Option<&'a [SetMember]> {
+        if self.version() < SWEEP_VERSION {
+            self.passable_choice(demand, &mut None)
+        } else {
+            self.free_choice(demand, verdict)
         }
     }
-}
-
-enum Obstacle {
-    Holder(Box<HolderInfo>),
-    LockDelay(LockDelayInfo),
 }

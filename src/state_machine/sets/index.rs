@@ -200,12 +200,18 @@ impl SetIndex {
         &'a self,
         member: &'m SetMember,
     ) -> impl Iterator<Item = Lane<'a>> + use<'a, 'm> {
+        self.covering(member.name.as_str()).chain(self.below(member))
+    }
+
+    /// The lanes below a subtree's root. None for a plain name.
+    pub(super) fn below<'a, 'm>(
+        &'a self,
+        member: &'m SetMember,
+    ) -> impl Iterator<Item = Lane<'a>> + use<'a, 'm> {
         let lanes = move |map, is_subtree| {
             below(map, member).map(move |(name, keys)| Lane { name, is_subtree, keys })
         };
-        self.covering(member.name.as_str())
-            .chain(lanes(&self.names, false))
-            .chain(lanes(&self.subtrees, true))
+        lanes(&self.names, false).chain(lanes(&self.subtrees, true))
     }
 
     /// The names with a prefix from `from` on, and the roots of subtrees likewise.

@@ -1,13 +1,13 @@
 //! The part of the table's invariants (`src/state_machine/invariants.rs`) that is about sets.
 
-use super::{Demand, Programs, SETS_VERSION, SetIndex, conflicts::Blocker};
+use super::{Demand, Programs, SETS_VERSION, SWEEP_VERSION, SetIndex, conflicts::Blocker};
 use crate::{
     state_machine::{
         LeaseLocation, LeaseTable, Violation,
         invariants::{check_entry, require},
         memory_budget::set_memory,
     },
-    types::{Mode, SetMember},
+    types::Mode,
 };
 
 impl LeaseTable {
@@ -70,22 +70,20 @@ impl LeaseTable {
         Ok(())
     }
 
-    /// Checks that every waiter has something in its way, and is listed under its program (invariant 2).
-    pub(crate) fn check_waiters(&self) -> Result<(), Violation> {
+    /// Checks that every waiter has something in its way. From [`SWEEP_VERSION`] on, that only holds when no sweep finds a grant.
+    pub(crate) fn check_obstacles(&self) -> Result<(), Violation> {
         let plain =
             self.names.iter().filter_map(|(name, state)| Some(Demand::of_plain(name, state.queue.first()?)));
         for demand in plain.chain(self.sets.waiters.values().map(|waiter| Demand::of_set(waiter))) {
-            let is_blocked = |members: &[SetMember]| self.is_blocked(members, demand.mode);
-            let has_obstacle =
-                |members| is_blocked(members) || self.first_waiter_ahead(members, &demand).is_some();
-            require(demand.choices().all(has_obstacle), 2, || format!("{demand:?} could be granted"))?;
-            let is_listed = match demand.plain_name() {
-                Some(name) => self.sets.held_back.names.contains(name),
-                None => self.sets.held_back.may_have_set(demand.order),
-            };
-            require(is_listed || demand.choices().all(is_blocked), 2, || {
-                format!("{demand:?} is not known to be held back")
-            })?;
+            require(self.free_choice(&demand, None).is_none(), 2, || format!("{demand:?} could be granted"))?;
+        }
+        Ok(())
+    }
+
+    /// Checks the rest of invariant 2: each waiter is listed under its name and its program.
+    pub(crate) fn check_waiters(&self) -> Result<(), Violation> {
+        if self.version() < SWEEP_VERSION {
+            self.check_obstacles()?;
         }
         let queued = self.names.iter().filter(|(_, state)| state.queue.len() > 0).map(|(name, _)| name);
         require(queued.eq(self.queued_names.keys()), 2, || {
@@ -94,7 +92,7 @@ impl LeaseTable {
         let mut programs = Programs::default();
         self.all_leases().for_each(|lease| programs.add_lease(lease));
         self.all_waiters().for_each(|waiter| programs.add_waiter(waiter));
-        require(programs.has_same_entries(&self.programs), 2, || {
+        require(programs == self.programs, 2, || {
             "the leases and waiters of the programs are wrong".to_owned()
         })
     }

@@ -7,14 +7,18 @@
 //! | --- | --- |
 //! | Which sets overlap a name or a subtree? | `index.rs` |
 //! | Which leases and waiters are in the way of a request? | `conflicts.rs` |
-//! | When does a request pass a waiter, and why is there no deadlock? | `passing.rs` |
-//! | Does a waiter wait for a request? | `search.rs` |
-//! | Who is granted after something has ended? | `turns.rs` |
-//! | Which waiters need no turn? | `barriers.rs`, `held_back.rs` |
+//! | What does a request learn that doesn't wait? | `obstacles.rs` |
+//! | Who is granted in the entry that ends something? | `turns.rs` |
+//! | Who else is granted, who passes a waiter, and why is there no deadlock? | `sweep/`, which runs outside `apply` |
+//! | How are those grants applied? | `grants.rs` |
+//! | Who is granted by an entry of formats 4 to 6? | `old_rule/` |
 //! | How does a set enter and leave the table? | `changes.rs` |
 //! | What must always hold? | `invariants.rs` |
 //!
 //! A set is one lease, and holds nothing while it waits.
+//!
+//! **`apply` never searches.** Its work is bounded by the names of the command and of what it ends, and by a fixed budget. Only the check
+//! of a subtree can look at all names in use below it.
 //!
 //! # Rejected alternatives
 //!
@@ -22,23 +26,25 @@
 //!   deadlocks with programs that use another order.
 //! - *Patterns.* No ordered map finds their overlap.
 
-mod barriers;
 mod changes;
 mod conflicts;
-mod held_back;
+mod grants;
 mod index;
 mod invariants;
-mod passing;
+mod obstacles;
+mod old_rule;
 mod programs;
-mod search;
+mod sweep;
 mod turns;
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
+#[cfg(test)]
+pub(super) use self::sweep::Graph;
+pub(crate) use self::{conflicts::Demand, obstacles::Chains, sweep::Sweep};
 pub(super) use self::{
-    conflicts::Demand,
     index::{Lane, SetIndex, with_prefix},
     programs::Programs,
     turns::Freed,
@@ -49,10 +55,8 @@ use crate::types::NameSet;
 /// The format version from which on a cluster has sets.
 pub(crate) const SETS_VERSION: u8 = 4;
 
-/// From this format version on, only a waiter that something was in the way of gets a turn at its end: a shared set gives none to
-/// shared sets, and a waiter for any one name gets one only if it can have the freed name. A set also takes shortcuts in its
-/// searches, so it passes some waiters at which it gave up before.
-const LESS_WORK_VERSION: u8 = 6;
+/// The format version from which on the leader searches for the waiters that may pass others, instead of `apply`.
+pub(crate) const SWEEP_VERSION: u8 = 7;
 
 /// All leases and waiters with a [`NameSet`]. A [`TableSnapshot`](super::TableSnapshot) shares the values.
 #[derive(Debug, Clone, Default)]
@@ -65,13 +69,8 @@ pub(super) struct Sets {
     pub(super) held: SetIndex,
     /// The keys of `waiters`, by name.
     pub(super) wanted: SetIndex,
-    held_back: held_back::HeldBack,
-    /// How often a waiting set has had a turn.
-    #[cfg(test)]
-    pub(super) turns: usize,
-    /// How many searches the turns have taken.
-    #[cfg(test)]
-    pub(super) searches: usize,
+    /// See [`LeaseTable::sweep_due_at`](super::LeaseTable::sweep_due_at). No result depends on it, so it is not in snapshots.
+    sweep_due_at: u64,
 }
 
 /// A lease on a set.

@@ -32,22 +32,16 @@ impl LeaseRecord {
     }
 }
 
-/// The leases and waiters of each program.
-#[derive(Debug, Clone, Default)]
+/// The leases and waiters of each program. Only `old_rule/` reads them.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Programs {
     lease_counts: BTreeMap<Program, usize>,
     waiters: BTreeSet<(Program, LeaseId)>,
-    /// Some of the waiters that nobody can pass (`barriers.rs`).
-    barriers: BTreeSet<LeaseId>,
 }
 
 impl Programs {
     pub(crate) fn add_lease(&mut self, lease: &LeaseRecord) {
-        let program = lease.program();
-        if !self.barriers.is_empty() && self.has_waiters(&program) {
-            self.barriers.clear();
-        }
-        *self.lease_counts.entry(program).or_default() += 1;
+        *self.lease_counts.entry(lease.program()).or_default() += 1;
     }
 
     pub(crate) fn remove_lease(&mut self, lease: &LeaseRecord) {
@@ -60,36 +54,11 @@ impl Programs {
     }
 
     pub(crate) fn add_waiter(&mut self, waiter: &Waiter) {
-        let program = waiter.program();
-        if !self.barriers.is_empty() && self.has_leases(&program) && !self.has_waiters(&program) {
-            self.barriers.clear();
-        }
-        self.waiters.insert((program, waiter.lease_id));
+        self.waiters.insert((waiter.program(), waiter.lease_id));
     }
 
     pub(crate) fn remove_waiter(&mut self, waiter: &Waiter) {
         self.waiters.remove(&(waiter.program(), waiter.lease_id));
-        self.barriers.remove(&waiter.lease_id);
-    }
-
-    pub(super) fn has_same_entries(&self, other: &Self) -> bool {
-        self.lease_counts == other.lease_counts && self.waiters == other.waiters
-    }
-
-    pub(super) fn add_barriers(&mut self, waiters: BTreeSet<LeaseId>) {
-        self.barriers.extend(waiters);
-    }
-
-    pub(super) fn is_barrier(&self, waiter: LeaseId) -> bool {
-        self.barriers.contains(&waiter)
-    }
-
-    pub(super) fn knows_no_barriers(&self) -> bool {
-        self.barriers.is_empty()
-    }
-
-    pub(super) fn has_waiters(&self, program: &Program) -> bool {
-        self.waiters_of(program).next().is_some()
     }
 
     pub(super) fn has_leases(&self, program: &Program) -> bool {

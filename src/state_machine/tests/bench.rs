@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::{Acquire, Command, Entry, Event, LeaseIdState, LeaseTable, Owner, SETS_VERSION, TableLimits};
+use super::{Acquire, Command, Entry, Event, LeaseIdState, LeaseTable, Owner, SWEEP_VERSION, TableLimits};
 use crate::types::{AgentName, LeaseId, Mode, Name, NameSet, NodeId, Token};
 
 const TERM: u64 = 1;
@@ -113,7 +113,7 @@ impl TableBench {
 
     /// Lets this many sets wait, each for one of the held names, for a free name and for a free subtree.
     pub fn queue_sets(&mut self, count: usize) {
-        self.table.raise_version(SETS_VERSION);
+        self.table.raise_version(SWEEP_VERSION);
         (0..count).for_each(|n| _ = self.queue_set(&format!("bench/held/{n:07}"), n));
     }
 

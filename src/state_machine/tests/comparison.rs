@@ -12,97 +12,21 @@
     reason = "tests and the fuzzer use it: a panic reports the failure"
 )]
 
+#[path = "operations.rs"]
+mod operations;
+#[path = "comparison_of_sweeps.rs"]
+mod sweeps;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+pub(super) use self::operations::{IdChoice, Operation};
 use super::{queries::ExpiryTarget, reference_model::ReferenceModel, *};
 use crate::{
     codec::FORMAT_VERSION,
     types::{NameSet, NodeId, SetMember},
 };
-
-/// The lease id of an operation.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum IdChoice {
-    /// Any lease id that was ever drawn.
-    Any(usize),
-    /// A lease id that holds or waits.
-    Live(usize),
-}
-
-/// One step of a comparison.
-#[derive(Debug, Clone)]
-pub(super) enum Operation {
-    Bootstrap(u8),
-    /// Sends an acquire with a new lease id.
-    Acquire {
-        name: usize,
-        agent: usize,
-        wait: bool,
-        /// How far `seen` is behind the last applied index.
-        lag: u64,
-        /// Whether it reaches the log now. If not, only a later duplicate of it does.
-        sent: bool,
-        mode: u8,
-        has_lock_delay: bool,
-        /// For an exclusive lease: whether it is a run (1, 2), and repeats a failed one (2).
-        run: u8,
-    },
-    /// Sends an acquire that may have a set. Each bit stands for one of the names.
-    AcquireSet {
-        names: u8,
-        subtrees: u8,
-        is_any: bool,
-        agent: usize,
-        wait: bool,
-        mode: u8,
-        /// 1 gives it a lock delay, 2 a period, 3 the name of a program.
-        option: u8,
-    },
-    /// Sends an earlier acquire with a change that no correct agent makes.
-    Invalid {
-        like: usize,
-        kind: u8,
-    },
-    /// Sends an earlier command again.
-    Duplicate(usize),
-    /// Sends a command that is given in its encoded form, without the version. No effect if it can't be
-    /// decoded.
-    #[cfg(feature = "test-support")]
-    Encoded(Vec<u8>),
-    Release(IdChoice),
-    Cancel(IdChoice),
-    /// Each lease id comes with its token (0), a wrong token (1), or none (2).
-    Expire {
-        own_term: bool,
-        targets: Vec<(IdChoice, u8)>,
-    },
-    Transfer {
-        from: IdChoice,
-        to: u8,
-        attempt: u64,
-    },
-    Revoke {
-        name: usize,
-        /// The position of the holder. If there is none, the command names an unknown token.
-        holder: usize,
-        successor: Option<usize>,
-    },
-    /// Expires the oldest lock delay, with its key or a wrong one.
-    EndLockDelay {
-        right_key: bool,
-    },
-    /// Sets the budget to so many KiB, with a `seen` that is so far behind the last applied index.
-    SetMemoryBudget {
-        kib: u64,
-        lag: u64,
-    },
-    /// Replaces the table by what its snapshot restores to.
-    Restore,
-    /// Applies an entry without a command, and starts a new term. The cluster gets the next format version, if there is one.
-    Skip,
-}
 
 /// "orders.db" sorts between "orders" and the names below it.
 const NAMES: [&str; 6] = ["orders", "orders.db", "users", "orders/eu", "orders/eu/7", "orders/us"];
@@ -135,6 +59,9 @@ pub(super) struct Comparison {
     term: u64,
     ids: Vec<LeaseId>,
     sent: Vec<Command>,
+    undecided: Option<Acquire>,
+    /// For which change the last sweep was due, if it has found nothing.
+    settled_at: u64,
     /// The lease ids of acquires with a wrong `seen`. They may be granted twice.
     faulty_ids: BTreeSet<LeaseId>,
     /// Every name that an acquire was sent for.
@@ -160,6 +87,8 @@ impl Comparison {
             term: 1,
             ids: vec![],
             sent: vec![],
+            undecided: None,
+            settled_at: 0,
             faulty_ids: BTreeSet::new(),
             names: (0..NAMES.len()).map(name).collect(),
             last_token: None,
@@ -314,7 +243,11 @@ impl Comparison {
                 bytes: kib * 1_024,
                 seen: self.table.applied().saturating_sub(*lag),
             },
-            Operation::Restore | Operation::Skip => return None,
+            Operation::WrongGrants(grants) => Command::Grant {
+                swept_at: self.index,
+                grants: grants.iter().map(|(id, choice)| (self.id(*id), *choice)).collect(),
+            },
+            Operation::Restore | Operation::Skip | Operation::Sweep { .. } => return None,
         };
         self.sent.push(command.clone());
         Some(command)
@@ -354,7 +287,7 @@ impl Comparison {
     fn decoded(&mut self, bytes: &[u8]) -> Option<Command> {
         let bytes = [&[FORMAT_VERSION], bytes].concat();
         let command: Command = crate::codec::decode(&bytes).ok()?;
-        if let Command::Acquire(acquire) = &command {
+        if let Some(acquire) = command.acquire() {
             let id = acquire.lease_id;
             // `modes` has one mode for each id.
             if *self.modes.entry(id).or_insert(acquire.mode) != acquire.mode {
@@ -403,6 +336,7 @@ impl Comparison {
                 self.replica.raise_version(version);
                 self.model.version = version;
             }
+            Operation::Sweep { is_late } => self.sweep(*is_late),
             operation => {
                 if let Some(command) = self.command(operation) {
                     self.apply(command);
@@ -426,6 +360,10 @@ impl Comparison {
         self.note_kinds(&outcome, &events);
         self.table.check_invariants().unwrap();
         self.compare();
+        self.check_sweep_is_due();
+        if let Outcome::BehindWaiters(acquire) = outcome {
+            self.undecided = Some(*acquire);
+        }
         for event in events {
             self.check_event(&event);
         }
@@ -582,7 +520,7 @@ impl Comparison {
         }
         assert_eq!(self.table.counts().leases + self.table.counts().waiters, 0);
         for command in self.sent.clone() {
-            let is_faulty = matches!(&command, Command::Acquire(a) if self.faulty_ids.contains(&a.lease_id));
+            let is_faulty = command.acquire().is_some_and(|a| self.faulty_ids.contains(&a.lease_id));
             if !is_faulty {
                 self.apply(command);
             }

@@ -55,7 +55,9 @@ fn operation(choices: &mut Choices<'_>) -> Operation {
                 option: options >> 2 & 15,
             };
         }
-        230..=239 => return Operation::Restore,
+        230..=232 => return Operation::Restore,
+        233 => return Operation::WrongGrants(vec![(id(choices), u16::from(choices.byte() % 2))]),
+        n @ 234..=239 => return Operation::Sweep { is_late: n < 236 },
         _ => return Operation::Skip,
     }
     match choices.byte() % 16 {

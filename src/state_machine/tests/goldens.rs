@@ -68,6 +68,7 @@ fn revoke(token: Token) -> Command {
 /// One of each command. A new variant doesn't compile without a name here.
 fn commands() -> Vec<(&'static str, Command)> {
     let token = Token::new(1 << 60);
+    let judged = |verdict| Command::JudgedAcquire { swept_at: 1 << 40, verdict, acquire: acquire() };
     let all = vec![
         Command::Bootstrap { tokens_above: token },
         Command::Acquire(acquire()),
@@ -82,6 +83,9 @@ fn commands() -> Vec<(&'static str, Command)> {
         },
         revoke(token),
         Command::SetMemoryBudget { bytes: 1 << 40, seen: (1 << 40) + 1 },
+        Command::Grant { swept_at: 1 << 40, grants: vec![(id(0x11), 0), (id(0x22), 1_023)] },
+        judged(Verdict::Stays),
+        judged(Verdict::Passes { choice: 1_023 }),
     ];
     let with_name = |command: Command| {
         let name = match &command {
@@ -94,6 +98,9 @@ fn commands() -> Vec<(&'static str, Command)> {
             Command::Transfer { to: TransferTo::Agent(_), .. } => "transfer_agent",
             Command::Revoke { .. } => "revoke",
             Command::SetMemoryBudget { .. } => "set_memory_budget",
+            Command::Grant { .. } => "grant",
+            Command::JudgedAcquire { verdict: Verdict::Stays, .. } => "acquire_that_stays",
+            Command::JudgedAcquire { verdict: Verdict::Passes { .. }, .. } => "acquire_that_passes",
             Command::SkipTokens { .. } => "skip_tokens",
         };
         (name, command)
@@ -228,6 +235,7 @@ fn outcomes() -> Vec<(String, Outcome)> {
             Outcome::GrantedAny { .. } => "granted_any",
             Outcome::SetHeld { .. } => "set_held",
             Outcome::SetInLockDelay { .. } => "set_in_lock_delay",
+            Outcome::BehindWaiters(_) | Outcome::Swept { .. } => unreachable!("it is never sent"),
             Outcome::Refused(error) => {
                 let text = format!("{error:?}");
                 let word = text.split(|c: char| !c.is_alphanumeric()).next().unwrap();

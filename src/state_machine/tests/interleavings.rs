@@ -6,15 +6,19 @@
 //! - **No deadlock:** in every state, some program can go on without giving up.
 //! - **No starvation (L6):** the programs repeat their work for ever. A request starves if the others can go round in a circle
 //!   of states while it waits, and none of them keeps a lease all the way round.
+//!
+//! The leader is one more actor. Its search and its entry are separate steps, so programs go on between them. A change of the leader
+//! there loses the result, and the next leader searches again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::*;
+use super::{sets::Graph as StateGraph, *};
 use crate::types::{NameSet, NodeId, SetMember};
 
 /// A program: its requests, which it holds together and then releases one by one, the first one first.
 ///
-/// `a+b` is a set, `a|b` any one of the two, `a/` a subtree, and `~` before a request makes it shared.
+/// `a+b` is a set, `a|b` any one of the two, `a/` a subtree, and `~` before a request makes it shared. `g:` before a program puts it
+/// into a deadlock group with the others that have it.
 type Script = &'static str;
 
 #[derive(Clone)]
@@ -24,10 +28,21 @@ struct World {
     leases: Vec<Vec<(LeaseId, usize)>>,
     /// The next request of each program.
     next: Vec<usize>,
+    /// The change that this leader's last sweep was due for.
+    swept: u64,
+    /// What that sweep has found, until it is in the log.
+    found: Vec<(LeaseId, u16)>,
 }
 
-/// What tells states apart: the next requests, and all leases and waiters in the order of the log.
-type Key = (Vec<usize>, Vec<(usize, usize, Option<Name>)>);
+/// What tells states apart: the next requests, all leases and waiters in the order of the log, and the leader's work.
+type Key = (Vec<usize>, Vec<(usize, usize, Option<Name>)>, Leader);
+
+/// Whether a sweep is due, and the grants that are on their way: each with its program, if that still waits.
+type Leader = (bool, Vec<(Option<usize>, u16)>);
+
+fn requests(script: Script) -> impl Iterator<Item = &'static str> {
+    script.trim_prefix("g:").split(' ')
+}
 
 fn request(text: &str) -> (NameSet, Mode) {
     let (text, mode) = text.strip_prefix('~').map_or((text, Mode::Exclusive), |rest| (rest, Mode::Shared));
@@ -38,7 +53,8 @@ fn request(text: &str) -> (NameSet, Mode) {
 impl World {
     fn new(programs: usize) -> Self {
         let table = LeaseTable::with_limits(TableLimits { ended_ids: 0, ..TableLimits::default() });
-        let mut world = Self { table, leases: vec![vec![]; programs], next: vec![0; programs] };
+        let mut world =
+            Self { table, leases: vec![vec![]; programs], next: vec![0; programs], swept: 0, found: vec![] };
         world.table.raise_version(crate::codec::FORMAT_VERSION);
         world.apply(Command::Bootstrap { tokens_above: Token::new(0) });
         world
@@ -61,15 +77,16 @@ impl World {
     /// The state after the next step of a program. If it waits, it gives up that request and its later ones.
     fn step(&self, program: usize, script: Script) -> Self {
         let (mut world, next) = (self.clone(), self.next[program]);
-        let command = match script.split(' ').nth(next) {
+        let command = match requests(script).nth(next) {
             _ if self.waits(program) => {
-                world.next[program] = script.split(' ').count();
+                world.next[program] = requests(script).count();
                 Command::Cancel { lease_id: world.leases[program].pop().unwrap().0 }
             }
             Some(text) => {
                 let (set, mode) = request(text);
                 let plain = Acquire::sample(set.first().as_str(), u128::from(self.table.applied), "a");
-                let owner = Owner { node: NodeId::from_bits(program as u64), ..plain.owner.clone() };
+                let group = if script.starts_with("g:") { u64::MAX } else { program as u64 };
+                let owner = Owner { node: NodeId::from_bits(group), ..plain.owner.clone() };
                 world.leases[program].push((plain.lease_id, next));
                 world.next[program] += 1;
                 Command::Acquire(Acquire {
@@ -89,6 +106,33 @@ impl World {
         world
     }
 
+    fn is_sweep_due(&self) -> bool {
+        self.table.sweep_due_at() != self.swept
+    }
+
+    fn leader_has_work(&self) -> bool {
+        self.is_sweep_due() || !self.found.is_empty()
+    }
+
+    /// The state after the leader's next step.
+    fn leader_step(&self) -> Self {
+        let mut world = self.clone();
+        if !self.found.is_empty() {
+            let grants = std::mem::take(&mut world.found);
+            world.apply(Command::Grant { swept_at: 0, grants });
+        } else if self.is_sweep_due() {
+            world.swept = self.table.sweep_due_at();
+            if let Some(Command::Grant { grants, .. }) = Sweep::run(|| &self.table, &[]).commands().next() {
+                world.found = grants;
+            }
+        }
+        world
+    }
+
+    fn with_next_leader(&self) -> Self {
+        Self { swept: 0, found: vec![], ..self.clone() }
+    }
+
     fn key(&self) -> Key {
         let all = self.leases.iter().enumerate();
         let mut all: Vec<_> =
@@ -100,14 +144,18 @@ impl World {
             .map(|(id, program, n)| (*program, *n, self.table.lease(id).map(|view| view.name)))
             .collect();
         all.split_mut(|(.., name)| name.is_none()).for_each(<[_]>::sort);
-        (self.next.clone(), all)
+
+        let waiter =
+            |id| (0..self.next.len()).find(|at| self.waits(*at) && self.leases[*at].last().unwrap().0 == id);
+        let found = self.found.iter().map(|(id, choice)| (waiter(*id), *choice));
+        (self.next.clone(), all, (self.is_sweep_due(), found.collect()))
     }
 }
 
 /// Rule L1, by the programs' own requests.
-fn check_exclusion(scripts: &[Script], (_, leases): &Key) {
+fn check_exclusion(scripts: &[Script], (_, leases, _): &Key) {
     let held = |(program, n, name): &(usize, usize, Option<Name>)| {
-        let ((set, mode), name) = (request(scripts[*program].split(' ').nth(*n)?), name.as_ref()?);
+        let ((set, mode), name) = (request(requests(scripts[*program]).nth(*n)?), name.as_ref()?);
         Some((if set.is_any() { vec![SetMember::plain(name)] } else { set.members().to_vec() }, mode))
     };
     let held: Vec<_> = leases.iter().filter_map(held).collect();
@@ -124,7 +172,8 @@ fn check_exclusion(scripts: &[Script], (_, leases): &Key) {
     }
 }
 
-/// All states, and for each the steps from it: the program, and the number of the next state.
+/// All states, and for each the steps from it: the program, and the number of the next state. The leader comes after the
+/// programs, and then the change of the leader.
 struct Graph {
     worlds: Vec<World>,
     steps: Vec<Vec<(usize, usize)>>,
@@ -137,15 +186,19 @@ impl Graph {
         while let Some(world) = graph.worlds.get(graph.steps.len()).cloned() {
             world.table.check_invariants().unwrap();
             check_exclusion(scripts, &world.key());
-            let step = |(program, script): (usize, &Script)| {
-                let next = world.step(program, script);
+            let step = |(actor, next): (usize, World)| {
                 let number = *numbers.entry(next.key()).or_insert(graph.worlds.len());
                 if number == graph.worlds.len() {
                     graph.worlds.push(next);
                 }
-                (program, number)
+                (actor, number)
             };
-            let steps = scripts.iter().enumerate().map(step).collect();
+            let programs = scripts.iter().enumerate().map(|(program, script)| world.step(program, script));
+            let steps = programs
+                .chain([world.leader_step(), world.with_next_leader()])
+                .enumerate()
+                .map(step)
+                .collect();
             graph.steps.push(steps);
         }
         graph
@@ -156,41 +209,46 @@ impl Graph {
         let is_stuck = |world: &&World| {
             let active: Vec<_> =
                 (0..world.next.len()).filter(|program| !world.leases[*program].is_empty()).collect();
-            !active.is_empty() && active.iter().all(|program| world.waits(*program))
+            !world.leader_has_work()
+                && !active.is_empty()
+                && active.iter().all(|program| world.waits(*program))
         };
         self.worlds.iter().find(is_stuck).map(World::key)
     }
 
-    /// Whether a program can wait for ever, although nobody gives up, and every other one that can go on does so.
+    /// Whether a program can wait for ever, although nobody gives up, the leader stays, and every other actor that can go on does so.
     fn starves(&self, victim: usize) -> bool {
+        let leader = self.worlds[0].next.len();
         let steps = |from: usize| {
-            let goes_on = move |(program, to): &&(usize, usize)| {
-                !self.worlds[from].waits(*program) && self.worlds[*to].waits(victim)
+            let world = &self.worlds[from];
+            let goes_on = move |&(actor, to): &(usize, usize)| {
+                let can_move = if actor == leader {
+                    world.leader_has_work()
+                } else {
+                    actor < leader && !world.waits(actor)
+                };
+                can_move && world.waits(victim) && self.worlds[to].waits(victim)
             };
-            self.steps[from].iter().filter(goes_on).copied()
+            self.steps[from].iter().copied().filter(goes_on)
         };
-        let reach = |from: usize| {
-            let (mut seen, mut open) = (BTreeSet::new(), vec![from]);
-            while let Some(state) = open.pop() {
-                open.extend(steps(state).map(|(_, to)| to).filter(|to| seen.insert(*to)));
+        let mut graph = StateGraph::default();
+        for _ in &self.worlds {
+            let from = graph.add_node();
+            steps(from).for_each(|(_, to)| graph.add_edge(from, to));
+        }
+
+        // For each circle of states: the actors that move in it, and those that have nothing to do in one of its states.
+        let circle_of = graph.components().of_node;
+        let mut circles: BTreeMap<u32, BTreeSet<usize>> = BTreeMap::new();
+        for (from, world) in self.worlds.iter().enumerate() {
+            for (actor, _) in steps(from).filter(|(_, to)| circle_of[*to] == circle_of[from]) {
+                let idle =
+                    (0..leader).filter(|program| world.waits(*program) || world.leases[*program].is_empty());
+                let idle = idle.chain((!world.leader_has_work()).then_some(leader));
+                circles.entry(circle_of[from]).or_default().extend(idle.chain([actor]));
             }
-            seen
-        };
-        let waiting = (0..self.worlds.len()).filter(|state| self.worlds[*state].waits(victim));
-        let reached: BTreeMap<_, _> = waiting.map(|state| (state, reach(state))).collect();
-        reached.iter().filter(|(state, others)| others.contains(state)).any(|(state, others)| {
-            let circle: BTreeSet<_> =
-                others.iter().copied().filter(|other| reached[other].contains(state)).collect();
-            let moves = |program| {
-                circle
-                    .iter()
-                    .flat_map(|from| steps(*from))
-                    .any(|step| step.0 == program && circle.contains(&step.1))
-            };
-            let world = &self.worlds[*state];
-            (0..world.next.len())
-                .all(|program| moves(program) || world.waits(program) || world.leases[program].is_empty())
-        })
+        }
+        circles.values().any(|actors| actors.len() > leader)
     }
 }
 
@@ -227,6 +285,12 @@ fn program_that_holds_a_set_can_ask_for_another_one() {
 #[test]
 fn programs_that_let_go_of_all_names_do_not_starve_a_set() {
     assert_eq!(starving(&["a b", "c d", "a+b+c+d"]), [""; 0]);
+}
+
+#[test]
+fn sets_of_one_group_do_not_starve_a_set() {
+    assert_eq!(starving(&["g:a+b", "g:c+d", "a+b+c+d"]), [""; 0]);
+    assert_eq!(starving(&["g:a", "g:c", "a+c"]), ["a+c"], "plain names do, as the manual says");
 }
 
 #[test]

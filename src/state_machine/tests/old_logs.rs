@@ -87,8 +87,10 @@ impl Acquire {
     /// The request of [`Log::ask`], after this index.
     pub(super) fn parse(text: &str, applied: u64, program: u64) -> Self {
         let names = text.trim_start_matches(['?', '~']);
-        let (subtrees, names): (Vec<_>, Vec<_>) = names.split(['+', '|']).partition(|name| name.ends_with('/'));
-        let set = if text.contains('|') { NameSet::any(names) } else { NameSet::all(names, subtrees) }.unwrap();
+        let (subtrees, names): (Vec<_>, Vec<_>) =
+            names.split(['+', '|']).partition(|name| name.ends_with('/'));
+        let set =
+            if text.contains('|') { NameSet::any(names) } else { NameSet::all(names, subtrees) }.unwrap();
 
         let plain = Self::sample(set.first().as_str(), applied.into(), "a");
         Self {
@@ -162,7 +164,8 @@ fn golden_log_reaches_the_limits_of_a_short_way() {
 /// Hundreds of requests of all kinds. With many programs, one round of turns has hundreds of searches that fail.
 #[test]
 fn golden_logs_with_random_requests() {
-    for (version, programs, requests) in [(4, 20, 150), (5, 5, 150), (6, 5, 200), (6, 40, 200), (6, 300, 450)] {
+    for (version, programs, requests) in [(4, 20, 150), (5, 5, 150), (6, 5, 200), (6, 40, 200), (6, 300, 450)]
+    {
         let mut log = Log::new(version);
         let all = log.ask(0, "t/");
         (1..=programs).for_each(|program| _ = log.ask(program, &format!("own/{program}")));

@@ -53,7 +53,13 @@ fn operation() -> impl Strategy<Value = Operation> {
         2 => (0..16u64, 0..6u64).prop_map(|(kib, lag)| Operation::SetMemoryBudget { kib, lag }),
         3 => Just(Operation::Restore),
         3 => Just(Operation::Skip),
+        2 => sweep(),
+        1 => prop::collection::vec((id(), 0..2u16), 1..4).prop_map(Operation::WrongGrants),
     ]
+}
+
+fn sweep() -> impl Strategy<Value = Operation> {
+    prop::bool::weighted(0.3).prop_map(|is_late| Operation::Sweep { is_late })
 }
 
 /// Few names, so that most requests have one or two, and many are plain.
@@ -79,11 +85,12 @@ fn acquire_set() -> impl Strategy<Value = Operation> {
 fn contention() -> impl Strategy<Value = Vec<Operation>> {
     let operation = prop_oneof![
         5 => acquire_set(),
+        2 => sweep(),
         3 => any::<usize>().prop_map(|n| Operation::Release(IdChoice::Live(n))),
         2 => operation().prop_filter("keeps the budget", |it| !matches!(it, Operation::SetMemoryBudget { .. })),
     ];
     // Each skip raises the format version, and the rules of the turns depend on it.
-    (prop_oneof![1 => Just(1), 2 => Just(3)], prop::collection::vec(operation, 1..70))
+    (prop_oneof![1 => Just(1), 1 => Just(3), 4 => Just(4)], prop::collection::vec(operation, 1..70))
         .prop_map(|(skips, rest)| [vec![Operation::Skip; skips], rest].concat())
 }
 
@@ -157,9 +164,13 @@ fn random_commands_reach_every_outcome_and_event() {
     for _ in 0..300 {
         kinds.append(&mut compare(run().new_tree(&mut runner).unwrap().current()).kinds);
     }
+    for _ in 0..10 {
+        let operations = contention().new_tree(&mut runner).unwrap().current();
+        kinds.append(&mut compare((TableLimits::default(), Some(1), operations)).kinds);
+    }
     let expected = "AlreadyBootstrapped AlreadyEnded AlreadyRan AlreadyRevoked Bootstrapped CancelledInAdvance Expired Granted Held \
                InLockDelay LeftQueue MemoryBudgetSet NoSuchWaiter NotHeld NotHolder Queued Released Revoked TooOld Transferred WrongTerm \
-               GrantedAny SetHeld SetInLockDelay \
+               GrantedAny SetHeld SetInLockDelay BehindWaiters Swept \
                EventBootstrapped EventEnded EventGranted EventLeftQueue EventLockDelayEnded EventLockDelayStarted \
                EventQueued EventRevoked \
                FinalCancelled FinalCancelledInAdvance FinalExpired FinalOutOfTokens FinalRefused FinalReleased \

@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// Each line is an entry, with changes such as `grant 1 P a src/**`: the kind, the number of the lease, its program, and its
-/// names. `;` separates the changes of one entry.
+/// names. `;` separates the changes of one entry. The entries have format 6, in which no grant is left to a sweep.
 fn log(entries: &[&str]) -> History {
     let mut history = History::default();
     for (index, entry) in (1..).zip(entries) {
@@ -29,6 +29,7 @@ fn log(entries: &[&str]) -> History {
                 history.log.get_mut(&index).unwrap().changes[0].program = program.to_owned();
             });
         }
+        history.log.get_mut(&index).unwrap().version = 6;
     }
     history
 }
@@ -92,4 +93,37 @@ fn any_one_name_is_the_first_free_one() {
         l6(&history).len()
     };
     assert_eq!((violations_of("a|b|c"), violations_of("a|c|b")), (0, 1));
+}
+
+fn log_with_sweeps(entries: &[&str]) -> History {
+    let mut history = log(entries);
+    history.log.values_mut().for_each(|entry| entry.version = 7);
+    history
+}
+
+#[test]
+fn late_grant_passes_only_a_waiter_that_waited_for_it_at_the_sweep() {
+    let entries =
+        ["grant 1 P a", "grant 2 R c", "queue 3 Q a b c", "queue 4 P b", "end 1 P a", "grant 4 P b"];
+    for (swept_at, expected) in [(Some(4), 0), (Some(5), 1), (None, 1)] {
+        let mut history = log_with_sweeps(&entries);
+        history.log.get_mut(&6).unwrap().swept_at = swept_at;
+        assert_eq!(l6(&history).len(), expected, "{swept_at:?}");
+    }
+}
+
+#[test]
+fn grant_that_one_leader_withholds_while_it_serves_later_calls_is_found() {
+    for (request, changes_leader, expected) in [("b", false, 1), ("b c", false, 1), ("b", true, 0)] {
+        let mut history = log_with_sweeps(&["grant 1 P a", "queue 2 Q a b", &format!("queue 3 P {request}")]);
+        for bits in 4..8 {
+            assert_eq!(l6(&history), []);
+            let at = S * bits as u32;
+            granted(&mut history, bits, at, &format!("other-{bits}"), bits);
+            let acquire = CallRequest::Acquire { mode: Mode::Exclusive, waits: true };
+            history.calls.push(call(acquire, at, at, CallResponse::Granted(id(bits), token(bits))));
+        }
+        history.log.get_mut(&7).unwrap().term += u64::from(changes_leader);
+        assert_eq!(l6(&history).len(), expected, "{request}");
+    }
 }

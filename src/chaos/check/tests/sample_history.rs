@@ -50,8 +50,15 @@ pub(crate) fn add_change(history: &mut History, index: u64, at: Duration, bits: 
         tick_unix_ms: None,
         retry_failed: false,
     };
-    let entry =
-        LoggedEntry { term: 1, at, wall_unix_ms: floor_ms(at), digest: index, changes: vec![changed], version: crate::codec::FORMAT_VERSION };
+    let entry = LoggedEntry {
+        term: 1,
+        at,
+        wall_unix_ms: floor_ms(at),
+        digest: index,
+        changes: vec![changed],
+        version: crate::codec::FORMAT_VERSION,
+        swept_at: None,
+    };
     history.log.insert(index, entry);
 }
 

@@ -2,8 +2,41 @@
 
 use super::*;
 
+impl ModelLease {
+    pub(in crate::state_machine) fn new(a: &Acquire, index: u64, tick: Option<u64>) -> Self {
+        Self {
+            name: a.set.as_ref().map_or(&a.name, NameSet::first).clone(),
+            set: a.set.clone(),
+            is_any: a.set.as_ref().is_some_and(NameSet::is_any),
+            program: a.program.clone(),
+            order: index,
+            id: a.lease_id,
+            owner: a.owner.clone(),
+            ttl_ms: a.ttl_ms,
+            metadata: a.metadata.clone(),
+            token: None,
+            since: 0,
+            revocation: None,
+            last_failed_transfer: 0,
+            mode: a.mode,
+            delay_ms: a.lock_delay_ms,
+            period_ms: a.period_ms,
+            retry_failed: a.retry_failed,
+            tick,
+            watchdog: a.watchdog,
+        }
+    }
+}
+
 impl ReferenceModel {
-    pub(super) fn acquire(&mut self, index: u64, wall: u64, a: &Acquire, out: &mut Vec<Event>) -> Outcome {
+    pub(super) fn acquire(
+        &mut self,
+        index: u64,
+        wall: u64,
+        a: &Acquire,
+        verdict: Option<Verdict>,
+        out: &mut Vec<Event>,
+    ) -> Outcome {
         if a.ttl_ms == 0 || a.ttl_ms > 86_400_000 {
             return Outcome::Refused(CommandError::Ttl { ttl_ms: a.ttl_ms });
         }
@@ -44,32 +77,16 @@ impl ReferenceModel {
             return self.answer(a.lease_id);
         }
         let tick = (self.version >= 4 && a.period_ms > 0).then(|| wall.saturating_sub(a.late_ms).max(1));
-        let new = ModelLease {
-            name: a.set.as_ref().map_or(&a.name, NameSet::first).clone(),
-            set: a.set.clone(),
-            is_any,
-            program: a.program.clone(),
-            order: index,
-            id: a.lease_id,
-            owner: a.owner.clone(),
-            ttl_ms: a.ttl_ms,
-            metadata: a.metadata.clone(),
-            token: None,
-            since: 0,
-            revocation: None,
-            last_failed_transfer: 0,
-            mode: a.mode,
-            delay_ms: a.lock_delay_ms,
-            period_ms: a.period_ms,
-            retry_failed: a.retry_failed,
-            tick,
-            watchdog: a.watchdog,
-        };
+        let new = ModelLease::new(a, index, tick);
         let started_delay = self.lock_delays.iter().any(|(_, delay)| delay.lease_id == a.lease_id);
         let state = self.final_state(a.lease_id).or(started_delay.then_some(FinalState::Expired));
         let can_run = self.can_run(&a.name, a.lease_id, a.period_ms, a.retry_failed, tick.unwrap_or(wall));
         let ran = self.run_in_the_way(&a.name, a.period_ms).filter(|_| !can_run);
-        match (state, ran.map(|run| Outcome::AlreadyRan(Box::new(run))).or_else(|| self.obstacle(&new))) {
+        match (
+            state,
+            ran.map(|run| Outcome::AlreadyRan(Box::new(run)))
+                .or_else(|| self.second_refusal(a, &new, verdict)),
+        ) {
             (Some(FinalState::Refused), Some(outcome)) => return outcome,
             (Some(state), _) => return Outcome::AlreadyEnded { state },
             (None, _) => {}
@@ -101,6 +118,7 @@ impl ReferenceModel {
                 let is_last_holder = delay.revocation.is_none() && delay.owner.agent == a.owner.agent;
                 (is_last_holder && self.version < 7).then(|| a.name.clone())
             }
+            None if self.version >= 7 => self.free_name(&new, verdict),
             None => self.grantable(&new).filter(|_| a.set.is_some() || queue == 0),
         };
         let free = granted.is_some();
@@ -112,8 +130,13 @@ impl ReferenceModel {
             Some(Outcome::Refused(CommandError::NoSetsYet))
         } else if !can_run {
             Some(Outcome::AlreadyRan(Box::new(self.run_in_the_way(&a.name, a.period_ms).unwrap())))
-        } else if !free && !a.wait {
+        } else if !free && !a.wait && self.version < 7 {
             self.obstacle(&new)
+        } else if !free && !a.wait {
+            match self.refusal(a, &new, verdict) {
+                (refusal, true) => Some(refusal),
+                (undecided, false) => return undecided,
+            }
         } else if full {
             Some(Outcome::Refused(CommandError::TableFull { max: self.limits.leases as u64 }))
         } else if !free && queue >= self.limits.waiters_per_name {

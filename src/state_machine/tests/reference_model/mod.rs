@@ -9,6 +9,7 @@
 mod acquire;
 mod runs;
 mod sets;
+mod sweep;
 
 use std::time::Duration;
 
@@ -44,6 +45,9 @@ pub(super) struct ModelLease {
     tick: Option<u64>,
     watchdog: Option<bool>,
 }
+
+/// A member of something that has ended, the mode of its set, and its index if it was a waiter.
+type Freed = (SetMember, Mode, u64);
 
 /// Everything lives in vectors, in the order in which it came.
 #[derive(Debug, Clone)]
@@ -315,7 +319,7 @@ impl ReferenceModel {
     ) -> Option<NewHolder> {
         if self.has_waiting_sets() {
             let new_holder = self.grant_to_chosen(index, wall, chosen, out);
-            self.take_turns((index, wall), vec![(SetMember::plain(name), Mode::Exclusive)], vec![], out);
+            self.take_turns((index, wall), vec![(SetMember::plain(name), Mode::Exclusive, 0)], vec![], out);
             return new_holder;
         }
         let mut new_holder = None;
@@ -369,7 +373,13 @@ impl ReferenceModel {
                 out.push(Event::Bootstrapped { tokens_above: *tokens_above });
                 Outcome::Bootstrapped
             }
-            Command::Acquire(acquire) => self.acquire(index, wall, acquire, out),
+            Command::Acquire(acquire) => self.acquire(index, wall, acquire, None, out),
+            Command::JudgedAcquire { acquire, verdict, .. } => {
+                self.acquire(index, wall, acquire, Some(*verdict), out)
+            }
+            Command::Grant { grants, .. } => {
+                Outcome::Swept { is_complete: self.grant_swept((index, wall), grants, out) }
+            }
             Command::Release { lease_id, exit_code } => {
                 self.release((index, wall), *lease_id, EndReason::Released, *exit_code, out)
             }
@@ -479,7 +489,12 @@ impl ReferenceModel {
             }
             Some(waiter) => {
                 self.remove_waiter(index, id, FinalState::Cancelled, out);
-                self.grant_to_chosen_then_next((index, wall), &waiter.name, None, out);
+                if self.has_waiting_sets() {
+                    let freed = (SetMember::plain(&waiter.name), Mode::Exclusive, waiter.order);
+                    self.take_turns((index, wall), vec![freed], vec![], out);
+                } else {
+                    self.grant_to_chosen_then_next((index, wall), &waiter.name, None, out);
+                }
                 Outcome::LeftQueue
             }
             None => match self.final_state(id) {
@@ -541,7 +556,7 @@ impl ReferenceModel {
             let chosen = affected.iter().rev().filter(|(of, _)| *of == name).find_map(|(_, chosen)| *chosen);
             if has_sets {
                 self.grant_to_chosen(index, wall, chosen, out);
-                of_sets.push((SetMember::plain(&name), Mode::Exclusive));
+                of_sets.push((SetMember::plain(&name), Mode::Exclusive, 0));
             } else {
                 self.grant_to_chosen_then_next((index, wall), &name, chosen, out);
             }

@@ -7,11 +7,11 @@ fn covers(member: &SetMember, name: &Name) -> bool {
     member.name == *name || member.is_subtree && name.as_str().starts_with(&format!("{}/", member.name))
 }
 
-fn overlap(one: &SetMember, other: &SetMember) -> bool {
+pub(super) fn overlap(one: &SetMember, other: &SetMember) -> bool {
     covers(one, &other.name) || covers(other, &one.name)
 }
 
-fn are_shared(one: Mode, other: Mode) -> bool {
+pub(super) fn are_shared(one: Mode, other: Mode) -> bool {
     one == Mode::Shared && other == Mode::Shared
 }
 
@@ -30,11 +30,12 @@ impl ModelLease {
         self.set.as_ref().map_or_else(|| vec![SetMember::plain(&self.name)], |set| set.members().to_vec())
     }
 
-    pub(super) fn freed(&self) -> Vec<(SetMember, Mode)> {
-        self.members().into_iter().map(|member| (member, self.mode)).collect()
+    pub(super) fn freed(&self) -> Vec<Freed> {
+        let order = if self.token.is_some() { 0 } else { self.order };
+        self.members().into_iter().map(|member| (member, self.mode, order)).collect()
     }
 
-    fn program(&self) -> Result<NodeId, AgentName> {
+    pub(super) fn program(&self) -> Result<NodeId, AgentName> {
         self.program.clone().map_or(Ok(self.owner.node), Err)
     }
 
@@ -92,7 +93,7 @@ impl ReferenceModel {
     }
 
     /// The leases that exclude a member, each with the deeper of the two names. `None` is a lock delay.
-    fn blockers(&self, member: &SetMember, mode: Mode) -> Vec<(Name, Option<&ModelLease>)> {
+    pub(super) fn blockers(&self, member: &SetMember, mode: Mode) -> Vec<(Name, Option<&ModelLease>)> {
         let mut found = vec![];
         for lease in self.leases.iter().filter(|l| l.token.is_some()) {
             let fits = match lease.set {
@@ -184,7 +185,7 @@ impl ReferenceModel {
     }
 
     /// What is in the way of a request that doesn't wait.
-    pub(super) fn obstacle(&self, request: &ModelLease) -> Option<Outcome> {
+    pub(in crate::state_machine) fn obstacle(&self, request: &ModelLease) -> Option<Outcome> {
         let blocker =
             |l: &ModelLease, mode| l.members().iter().flat_map(|member| self.blockers(member, mode)).next();
         let ahead =
@@ -217,9 +218,10 @@ impl ReferenceModel {
         self.leases.iter().any(|l| l.set.is_some() && l.token.is_none())
     }
 
-    /// A new waiter gives a turn to the plain waiters that it waits for, and if it closes a circle, to the sets.
+    /// Before format 7, a new waiter gives a turn to the plain waiters that it waits for, and if it closes a circle, to the sets.
     pub(super) fn grant_to_awaited(&mut self, entry: (u64, u64), new: &ModelLease, out: &mut Vec<Event>) {
-        if self.has_waiting_sets()
+        if self.version < 7
+            && self.has_waiting_sets()
             && self.leases.iter().any(|l| l.token.is_some() && l.program() == new.program())
         {
             let awaited = self.awaited(new, u64::MAX);
@@ -229,15 +231,17 @@ impl ReferenceModel {
         }
     }
 
-    /// Gives a turn to these waiters, and to all that overlap what is free, in the order of the log. Each free member has the
-    /// mode of its set.
+    /// Gives a turn to these waiters, and to all that overlap what is free, in the order of the log.
     pub(super) fn take_turns(
         &mut self,
         (index, wall): (u64, u64),
-        mut freed: Vec<(SetMember, Mode)>,
+        mut freed: Vec<Freed>,
         ids: Vec<LeaseId>,
         out: &mut Vec<Event>,
     ) {
+        if self.version >= 7 {
+            return self.give_first_turns((index, wall), &freed, out);
+        }
         for waiter in self.leases.clone().into_iter().filter(|l| l.token.is_none()) {
             let is_open = |name: &Name| {
                 let mode = self.holders(name).first().map_or(Mode::Shared, |first| first.mode);
@@ -245,9 +249,9 @@ impl ReferenceModel {
             };
             let has_fewer_turns = self.version >= 6 && waiter.set.is_some();
             let is_freed = |own: &SetMember| {
-                let mut overlapping = freed.iter().filter(|(member, _)| overlap(member, own));
+                let mut overlapping = freed.iter().filter(|(member, ..)| overlap(member, own));
                 is_open(&own.name)
-                    && overlapping.any(|(_, mode)| !(has_fewer_turns && are_shared(*mode, waiter.mode)))
+                    && overlapping.any(|(_, mode, _)| !(has_fewer_turns && are_shared(*mode, waiter.mode)))
                     && (!(has_fewer_turns && waiter.is_any) || self.can_have(&waiter, own))
             };
             let has_turn = ids.contains(&waiter.id) || waiter.members().iter().any(is_freed);
@@ -259,7 +263,7 @@ impl ReferenceModel {
                 self.remove_waiter(index, waiter.id, FinalState::OutOfTokens, out);
             }
             if !is_granted || waiter.set.is_none() || waiter.is_any {
-                freed.extend(waiter.members().into_iter().map(|member| (member, Mode::Exclusive)));
+                freed.extend(waiter.members().into_iter().map(|member| (member, Mode::Exclusive, 0)));
             }
         }
     }

@@ -4,6 +4,7 @@ mod diagnosis;
 mod runs;
 mod sets;
 mod sharing;
+mod sweeps;
 mod tokens;
 
 use bytes::Bytes;

@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::{
-    codec::FORMAT_VERSION,
     testing::golden,
     types::{NameSet, SetInfo},
 };
@@ -23,18 +22,45 @@ fn of_program(program: u128, acquire: Acquire) -> Acquire {
 
 impl Scenario {
     fn with_sets(acquires: impl IntoIterator<Item = Acquire>) -> Self {
+        Self::in_version(SWEEP_VERSION, acquires)
+    }
+
+    fn in_version(version: u8, acquires: impl IntoIterator<Item = Acquire>) -> Self {
         let mut scenario = Self::new();
-        scenario.table.raise_version(SETS_VERSION);
+        scenario.table.raise_version(version);
         acquires.into_iter().for_each(|acquire| _ = scenario.ask(acquire));
         scenario
     }
 
+    /// The answer for the caller, after the leader has done its part.
     fn ask(&mut self, acquire: Acquire) -> Outcome {
-        self.apply(Command::Acquire(acquire))
+        let outcome = self.apply(Command::Acquire(acquire.clone()));
+        self.settle();
+        if !matches!(outcome, Outcome::BehindWaiters(_)) {
+            return outcome;
+        }
+
+        let demand = Demand::of_new(&acquire);
+        let verdict = Sweep::run(|| &self.table, std::slice::from_ref(&demand)).verdicts[0];
+        match self.apply(Command::JudgedAcquire { swept_at: self.index, verdict, acquire }) {
+            Outcome::BehindWaiters(_) => Chains::default().obstacle(|| &self.table, &demand).unwrap(),
+            outcome => outcome,
+        }
     }
 
     fn end(&mut self, n: u128) {
-        self.apply(Command::Release { lease_id: id(n), exit_code: None });
+        self.release(n);
+        self.settle();
+    }
+
+    /// Sweeps until that finds nothing.
+    fn settle(&mut self) {
+        while self.table.version() >= SWEEP_VERSION
+            && let Some(command) =
+                { Sweep::run(|| &self.table, &[]).commands().collect::<Vec<_>>().into_iter().next() }
+        {
+            assert_eq!(self.apply(command), Outcome::Swept { is_complete: true });
+        }
     }
 
     fn holding(&self) -> Vec<u128> {
@@ -72,7 +98,8 @@ fn waiting_set_holds_nothing_and_is_not_overtaken() {
 #[test]
 fn request_passes_a_set_that_waits_for_its_program() {
     let mut scenario = Scenario::with_sets([all(1, &["a"]), all(2, &["a", "b"])]);
-    assert_eq!(scenario.ask(of_program(1, all(3, &["b"]))), Outcome::Granted { token: token(2) });
+    scenario.ask(of_program(1, all(3, &["b"])));
+    assert_eq!(scenario.holding(), [1, 3]);
 }
 
 #[test]
@@ -110,10 +137,10 @@ fn any_gets_the_first_free_name_or_the_first_that_becomes_free() {
 }
 
 #[test]
-fn set_does_not_take_a_name_from_the_holder_that_returns_for_it() {
+fn before_format_7_a_set_does_not_take_a_name_from_the_holder_that_returns_for_it() {
     let delayed = Acquire { lock_delay_ms: 500, ..all(2, &["b"]) };
     let returned = Acquire { owner: delayed.owner.clone(), ..all(4, &["b"]) };
-    let mut scenario = Scenario::with_sets([all(1, &["a"]), delayed, all(3, &["a", "b"]), returned]);
+    let mut scenario = Scenario::in_version(6, [all(1, &["a"]), delayed, all(3, &["a", "b"]), returned]);
     let targets = vec![(id(1), Some(token(1))), (id(2), Some(token(2)))];
     scenario.apply(Command::Expire { term: 1, targets, causes: vec![] });
     assert_eq!(scenario.holding(), [4]);
@@ -127,8 +154,10 @@ fn sets_need_format_version_4() {
 #[test]
 fn snapshot_with_sets_matches_its_golden_file() {
     let any = with_set(4, NameSet::any(["src/b", "a"]).unwrap());
-    let scenario =
-        Scenario::with_sets([all(1, &["a", "src/"]), all(2, &["a", "b"]), all(3, &["b"]), any.clone()]);
+    let scenario = Scenario::in_version(
+        SETS_VERSION,
+        [all(1, &["a", "src/"]), all(2, &["a", "b"]), all(3, &["b"]), any.clone()],
+    );
     golden::check("table/command_acquire_set", &Command::Acquire(any));
     let bytes =
         golden::check_unversioned("v4/table/snapshot_with_sets", &scenario.table.snapshot().to_bytes());
@@ -163,98 +192,9 @@ fn sets_take_less_memory_than_they_count() {
     }
 }
 
-/// Queues 600 sets behind a lease on "x/0", and cancels them. Returns the turns that this gives to waiting sets.
-fn turns_of_leaving(request: impl Fn(u128) -> Acquire, step: u128) -> usize {
-    const SETS: u128 = 600;
-    let mut scenario = Scenario::with_sets([all(1, &["x/0"])]);
-    scenario.table.raise_version(FORMAT_VERSION);
-    for n in 0..SETS {
-        let seen = scenario.index;
-        scenario.ask(Acquire { seen, ..request(n + 10) });
-    }
-    assert!(scenario.table.counts().waiters > 500);
-
-    for n in 0..SETS {
-        let entry =
-            Entry { wall_unix_ms: 0, command: Command::Cancel { lease_id: id(n * step % SETS + 10) } };
-        scenario.table.apply(scenario.table.applied() + 1, 1, &entry, &mut Vec::new());
-    }
-    assert_eq!(scenario.table.counts().waiters, 0);
-    scenario.table.sets.turns / SETS as usize
-}
-
 #[test]
-fn set_that_leaves_a_long_line_gives_few_turns() {
-    let pair = |n: u128| all(n, &[&format!("x/{}", n % 5), &format!("x/{}", 5 + n % 7)]);
-    let reader = |n| Acquire { mode: Mode::Shared, ..all(n, &["x/0", "y"]) };
-    let below_or_above = |n| if n % 2 == 0 { all(n, &["x/"]) } else { all(n, &[&format!("x/{n}"), "y"]) };
-    let behind_own_lease = |n| of_program(1, all(n, &["x/0", "y"]));
-
-    // The first one first, the last one first, and in no order.
-    for step in [1, 599, 271] {
-        let turns = [
-            turns_of_leaving(pair, step),
-            turns_of_leaving(reader, step),
-            turns_of_leaving(below_or_above, step),
-            turns_of_leaving(behind_own_lease, step),
-        ];
-        assert!(turns.iter().all(|turns| *turns <= 3), "{turns:?} with step {step}");
-    }
-}
-
-#[test]
-fn end_of_one_lease_below_a_subtree_gives_its_writers_no_turn_while_another_remains() {
-    for mode in [Mode::Exclusive, Mode::Shared] {
-        let below = |n| Acquire { mode, ..of_program(1, all(n, &[&format!("x/{n}"), &format!("y/{n}")])) };
-        let mut scenario = Scenario::with_sets([below(1), below(2)]);
-        scenario.table.raise_version(FORMAT_VERSION);
-        for n in 3..103 {
-            scenario.ask(Acquire { seen: scenario.index, ..of_program(1, all(n, &["x/", "z"])) });
-        }
-
-        scenario.end(1);
-        assert_eq!((scenario.holding(), scenario.table.sets.turns), (vec![2], 0), "{mode:?}");
-        scenario.end(2);
-        assert_eq!(scenario.holding(), [3], "{mode:?}");
-    }
-}
-
-#[test]
-fn many_requests_of_few_programs_pass_a_long_line_with_few_searches() {
-    let pair = |n: u128| all(n, &[&format!("x/{n}"), &format!("x/{n}/2")]);
-    let plain = |n: u128| all(n, &[&format!("x/{n}")]);
-    for (below, programs) in [(&pair as &dyn Fn(_) -> _, 1), (&pair, 3), (&plain, 3)] {
-        let mut scenario = Scenario::with_sets([all(1, &["x/"])]);
-        scenario.table.raise_version(FORMAT_VERSION);
-        for n in 2..602 {
-            let request = if n % 2 == 0 { below(n) } else { all(n, &["x/"]) };
-            scenario.ask(Acquire { seen: scenario.index, ..of_program(n % programs, request) });
-        }
-
-        scenario.end(1);
-        assert_eq!(scenario.table.counts().waiters, 300);
-        assert!(scenario.table.sets.searches <= 3, "{}", scenario.table.sets.searches);
-    }
-}
-
-#[test]
-fn set_passes_a_waiter_behind_a_line_that_is_too_long_to_search_from_format_6_on() {
-    for (version, passes) in [(5, false), (6, true)] {
-        let mut scenario = Scenario::with_sets([all(1, &["a"]), all(2, &["own"])]);
-        scenario.table.raise_version(version);
-        let line = (10..4_200).map(|n| all(n, &["a", "b"]));
-        for acquire in line.chain([all(3, &["b", "c", "own"]), of_program(2, all(4, &["c", "d"]))]) {
-            let entry = Entry { wall_unix_ms: 0, command: Command::Acquire(acquire) };
-            scenario.table.apply(scenario.table.applied() + 1, 1, &entry, &mut Vec::new());
-        }
-        assert_eq!(scenario.holding().contains(&4), passes, "format {version}");
-    }
-}
-
-#[test]
-fn set_passes_a_former_barrier_once_that_waits_for_its_program() {
+fn set_passes_a_waiter_once_that_waits_for_its_program() {
     let mut scenario = Scenario::with_sets([all(1, &["a"]), all(2, &["b"]), all(3, &["a", "b"])]);
-    scenario.table.raise_version(FORMAT_VERSION);
     scenario.end(2);
     assert_eq!(scenario.holding(), [1]);
 
@@ -265,10 +205,9 @@ fn set_passes_a_former_barrier_once_that_waits_for_its_program() {
 }
 
 #[test]
-fn first_request_of_a_program_passes_a_barrier_that_waits_for_that_program() {
+fn request_that_does_not_wait_passes_a_set_that_waits_for_its_program() {
     for names in [&["b"][..], &["b", "d"]] {
         let mut scenario = Scenario::with_sets([all(1, &["a"]), all(2, &["a", "b"]), all(3, &["b", "c"])]);
-        scenario.table.raise_version(FORMAT_VERSION);
         scenario.end(3);
 
         scenario.ask(Acquire { wait: false, ..of_program(1, all(4, names)) });
@@ -277,9 +216,8 @@ fn first_request_of_a_program_passes_a_barrier_that_waits_for_that_program() {
 }
 
 #[test]
-fn grant_that_closes_a_circle_through_a_barrier_lets_the_rest_of_the_line_pass() {
+fn grant_that_closes_a_circle_lets_the_rest_of_the_line_pass() {
     let mut scenario = Scenario::with_sets([all(1, &["a", "b"]), all(2, &["a", "c"]), all(3, &["b", "c"])]);
-    scenario.table.raise_version(FORMAT_VERSION);
     scenario.ask(of_program(2, all(4, &["b", "d"])));
     scenario.end(1);
     assert_eq!(scenario.holding(), [2, 4]);

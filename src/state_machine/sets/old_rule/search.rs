@@ -5,12 +5,11 @@ use std::{
     ops::ControlFlow::{self, Break, Continue},
 };
 
-use super::{
-    conflicts::{Demand, Reach},
-    programs::Program,
-};
 use crate::{
-    state_machine::LeaseTable,
+    state_machine::{
+        LeaseTable,
+        sets::{Demand, programs::Program},
+    },
     types::{LeaseId, Mode, SetMember},
 };
 
@@ -21,16 +20,12 @@ const SET_SEARCH_STEPS_MAX: usize = 4_096;
 /// which sets pass, so they are part of the format.
 const SHORT_WAY_WAITERS_MAX: usize = 6;
 const SHORT_WAY_LEASES_MAX: usize = 128;
-/// [`Findings`] keep this many failures at most.
-const FAILED_SEARCHES_MAX: usize = 256;
 
 /// The programs and waiters that a waiter waits for.
 #[derive(Debug, Default)]
 pub(super) struct Awaited {
     pub(super) programs: BTreeSet<Program>,
     pub(super) waiters: BTreeSet<LeaseId>,
-    /// False if the search has given up.
-    pub(super) is_complete: bool,
 }
 
 /// What a search looks for. A waiter that waits for a part of it waits for the request.
@@ -45,63 +40,14 @@ pub(super) struct Goal<'a> {
 /// A search has reached its [`Goal`].
 struct Found;
 
-/// What the searches of one round of turns have learnt. Many requests behind one waiter then cost one search.
-#[derive(Debug, Default)]
-pub(crate) struct Findings {
-    /// The searches that found nothing, by their first waiter, and by whether they were for a set.
-    failures: BTreeMap<(LeaseId, bool), Awaited>,
-    /// For a waiter: the program of the first set in its way that asked before it. Grants to later waiters don't change that.
-    /// It may take a look at every set, which pays only for many turns. So a new request has `None`, and goes without.
-    earlier_holders: Option<BTreeMap<LeaseId, Option<Program>>>,
-    #[cfg(test)]
-    pub(super) searches: usize,
-}
-
-impl Findings {
-    pub(super) fn for_turns() -> Self {
-        Self { earlier_holders: Some(BTreeMap::new()), ..Self::default() }
-    }
-
-    /// A grant may open a way.
-    pub(super) fn note_grant(&mut self) {
-        self.failures.clear();
-    }
-
-    /// What this search has seen before, if it would fail again: no part of its goal lies on its way.
-    pub(super) fn ruling_out(&self, from: LeaseId, is_for_set: bool, goal: &Goal<'_>) -> Option<&Awaited> {
-        self.failures
-            .get(&(from, is_for_set))
-            .filter(|seen| !seen.programs.contains(goal.program) && seen.waiters.is_disjoint(&goal.waiters))
-    }
-
-    fn note_failure(&mut self, from: LeaseId, is_for_set: bool, seen: Awaited) {
-        if self.failures.len() >= FAILED_SEARCHES_MAX {
-            self.failures.clear();
-        }
-        self.failures.insert((from, is_for_set), seen);
-    }
-}
+/// For each waiter that was to be passed in one round of turns: the program of the first set in its way that asked before it. A short
+/// way begins there, so this changes results. A new request goes without.
+pub(in crate::state_machine::sets) type EarlierHolders = BTreeMap<LeaseId, Option<Program>>;
 
 impl LeaseTable {
     /// Whether a [`Search`] from this waiter finds the goal.
-    pub(super) fn search(
-        &self,
-        waiter: Demand,
-        is_for_set: bool,
-        goal: &Goal<'_>,
-        findings: &mut Findings,
-    ) -> bool {
-        let from = waiter.lease_id;
-        if findings.ruling_out(from, is_for_set, goal).is_some() {
-            return false;
-        }
-        #[cfg(test)]
-        {
-            findings.searches += 1;
-        }
-        let Continue(seen) = Search::new(self, is_for_set, Some(goal)).run(waiter) else { return true };
-        findings.note_failure(from, is_for_set, seen);
-        false
+    pub(super) fn search(&self, waiter: Demand, is_for_set: bool, goal: &Goal<'_>) -> bool {
+        Search::new(self, is_for_set, Some(goal)).run(waiter).is_break()
     }
 
     /// Follows one way from a waiter, and returns whether that leads to a lease of this program. Where few programs have many
@@ -111,7 +57,7 @@ impl LeaseTable {
         from: &Demand,
         is_for_set: bool,
         goal: &Program,
-        findings: &mut Findings,
+        earlier: &mut Option<EarlierHolders>,
     ) -> bool {
         // Thousands of sets may have passed this waiter, and hide the one that they have passed it for.
         let find_earlier_holder = || {
@@ -119,7 +65,7 @@ impl LeaseTable {
                 from.members().iter().flat_map(|member| self.blocking_sets(member, from.search_mode()));
             sets.find_map(|(_, set)| set.program(from.order))
         };
-        let known = findings.earlier_holders.as_mut().filter(|_| is_for_set);
+        let known = earlier.as_mut().filter(|_| is_for_set);
         let mut earlier_holder =
             known.and_then(|known| known.entry(from.lease_id).or_insert_with(find_earlier_holder).clone());
 
@@ -141,8 +87,8 @@ impl LeaseTable {
             if of_holder.is_some() {
                 asked_max = u64::MAX;
             }
-            let earlier = || self.first_waiter_ahead(waiter.members(), &waiter).map(|(_, ahead)| ahead);
-            let Some(next) = of_holder.and_then(|id| self.demand_of(&id)).or_else(earlier) else { break };
+            let ahead = || self.first_waiter_ahead(waiter.members(), &waiter).map(|(_, ahead)| ahead);
+            let Some(next) = of_holder.and_then(|id| self.demand_of(&id)).or_else(ahead) else { break };
             waiter = next;
         }
         false
@@ -210,7 +156,7 @@ impl<'a> Search<'a> {
                 break;
             }
         }
-        Continue(Awaited { is_complete: self.steps_left > 0, ..self.seen })
+        Continue(self.seen)
     }
 
     /// Goes to what one member of a waiter waits for.
@@ -228,9 +174,8 @@ impl<'a> Search<'a> {
         self.visited.insert(key, visited.unwrap_or(0).max(waiter.order));
 
         // Before the leases, which can be many: an earlier waiter is often known to wait for the goal.
-        for (_, set) in table
-            .sets_ahead(member, mode, visited.unwrap_or(0)..waiter.order, Reach::WholeLine)
-            .take(self.steps_left)
+        for (_, set) in
+            table.sets_ahead(member, mode, visited.unwrap_or(0)..waiter.order).take(self.steps_left)
         {
             self.reach_waiter(Demand::of_set(set), asked_max)?;
         }
@@ -274,36 +219,5 @@ impl<'a> Search<'a> {
             self.waiters.push_back((waiter, asked_max));
         }
         Continue(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::types::NodeId;
-
-    #[test]
-    fn failed_search_rules_out_only_the_same_way_to_a_goal_that_it_has_not_seen() {
-        let id = LeaseId::from_bits;
-        let program = |node| Program::Process(NodeId::from_bits(node));
-        let seen =
-            Awaited { programs: [program(1)].into(), waiters: [id(1), id(2)].into(), is_complete: true };
-        let mut findings = Findings::default();
-        findings.note_failure(id(1), false, seen);
-
-        for (from, is_for_set, node, request, expected) in [
-            (1, false, 9, 9, true),
-            (2, false, 9, 9, false),
-            (1, true, 9, 9, false),
-            (1, false, 1, 9, false),
-            (1, false, 9, 2, false),
-        ] {
-            let goal = Goal { program: &program(node), waiters: [id(request)].into() };
-            assert_eq!(
-                findings.ruling_out(id(from), is_for_set, &goal).is_some(),
-                expected,
-                "{from}, {goal:?}"
-            );
-        }
     }
 }

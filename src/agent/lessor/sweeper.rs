@@ -104,7 +104,6 @@ async fn sweep(
     term: u64,
     undecided: Vec<(Demand, oneshot::Sender<Judgement>)>,
 ) -> Option<Duration> {
-    lessor.reopening.wait().await;
     let (demands, callers): (Vec<_>, Vec<_>) = undecided.into_iter().unzip();
 
     let (replica, began) = (lessor.replica.clone(), Stopwatch::start());

@@ -309,8 +309,8 @@ impl Lease {
 
     /// Runs the future while the lease is valid, and drops it when the lease is lost.
     ///
-    /// Dropping a future stops no thread, such as that of `spawn_blocking` or `tokio::fs`. So after this call has dropped work that
-    /// had begun, no release or drop frees the name before the lease's deadline; only [`release_lost`](Self::release_lost) does. For
+    /// Dropping a future stops no thread, such as that of `spawn_blocking` or `tokio::fs`. So after this call has dropped
+    /// its future, no release or drop frees the name before the lease's deadline; only [`release_lost`](Self::release_lost) does. For
     /// a quicker handover, move an `Arc<Lease>` into the blocking work, and let that [`check`](Self::check) it.
     ///
     /// Cancel-safe if the future is. A thread that outlasts the deadline, or a request that the future has already sent, may still

@@ -16,7 +16,6 @@
 //!   that overtake each other would look like a clock that went back.)
 
 use std::{
-    future::poll_fn,
     mem::DropGuard,
     pin::Pin,
     sync::{
@@ -243,23 +242,21 @@ impl LeaseState {
     /// [stay held](Self::time_until_release).
     pub(crate) async fn guard<F: Future>(
         self: &Arc<Self>,
-        mut work: Pin<&mut F>,
+        work: Pin<&mut F>,
     ) -> Result<F::Output, LossReason> {
-        // Also if this future is dropped: the caller may have seen the loss first, or not yet.
-        let mut is_running = DropGuard::new(false, |is_running| {
-            if is_running && self.peek_end().is_some() {
+        // Work can begin before its first poll, as with `spawn_blocking`. The caller may also see the loss first, and drop this future.
+        let unfinished = DropGuard::new((), |()| {
+            if self.peek_end().is_some() {
                 self.lock().observers.get_or_insert_default().has_dropped_work.store(true, Ordering::Relaxed);
             }
-        });
-        let work = poll_fn(|context| {
-            let poll = work.as_mut().poll(context);
-            *is_running = poll.is_pending();
-            poll
         });
 
         match runtime::guarded(self, self.lost(), work).await {
             Either::First(reason) => Err(reason),
-            Either::Second(output) => Ok(output),
+            Either::Second(output) => {
+                DropGuard::dismiss(unfinished);
+                Ok(output)
+            }
         }
     }
 

@@ -225,8 +225,8 @@ fn close_repeats_a_release_whose_own_time_ends_meanwhile() {
 }
 
 #[test]
-fn name_stays_held_until_the_deadline_only_if_guard_has_dropped_running_work() {
-    for how in ["guard", "dropped guard", "write guard", "not begun"] {
+fn name_stays_held_until_the_deadline_only_if_guard_has_dropped_work() {
+    for how in ["guard", "dropped guard", "write guard", "not polled", "finished"] {
         for end in ["revocation", "shutdown"] {
             with_machines(async |machines, _| {
                 let began = machines.sim.now();
@@ -243,14 +243,19 @@ fn name_stays_held_until_the_deadline_only_if_guard_has_dropped_running_work() {
                     match how {
                         "guard" => drop(guarded.await),
                         "dropped guard" => drop(select(lease.lost().boxed_local(), guarded).await),
-                        _ => drop(lease.lost().then(|_| guarded).await),
+                        "not polled" => drop(lease.lost().then(|_| guarded).await),
+                        _ => {
+                            drop(guarded);
+                            lease.guard(async {}).await.unwrap();
+                            lease.lost().await;
+                        }
                     }
                     lease.release().await.unwrap();
                 };
 
                 let next = machines.sim.sleep(MOMENT).then(|()| machines.end(end));
                 let waited = join(work, next).await.1 - began;
-                assert_eq!(waited >= TTL / 100 * 99, how != "not begun", "{how}, {end}: {waited:?}");
+                assert_eq!(waited >= TTL / 100 * 99, how != "finished", "{how}, {end}: {waited:?}");
             });
         }
     }

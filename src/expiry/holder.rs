@@ -187,7 +187,7 @@ pub(crate) struct HolderExpiry {
     sent: Moment,
     next_renewal: Moment,
     /// The number of failed renewals since the last successful one.
-    failures: u16,
+    failures: u8,
     /// Whether no renewal is sent, because the program hangs. It changes only the reason of a loss.
     is_hung: bool,
     has_watchdog: bool,
@@ -246,7 +246,7 @@ impl HolderExpiry {
             if now < self.latest {
                 self.end(LossReason::ClockWentBack { from: self.latest, to: now });
             } else if now >= self.deadline() && self.is_kept {
-                self.sent = now;
+                (self.sent, self.next_renewal) = (now, now + self.ttl() / RENEWALS_PER_TTL);
             } else if now >= self.deadline() {
                 let timeout = LossReason::RenewalTimeout { ttl: self.ttl() };
                 self.end(if self.is_hung { LossReason::RuntimeHung } else { timeout });

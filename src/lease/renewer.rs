@@ -211,10 +211,7 @@ impl RenewalEntry {
                     let _ = state.handle_renewal(sent);
                 }
             }
-            Subject::Waiter(waiter) => {
-                waiter.renewed_at = waiter.renewed_at.max(sent);
-                waiter.next_renewal = sent + waiter.ttl / RENEWALS_PER_TTL;
-            }
+            Subject::Waiter(waiter) => waiter.next_renewal = sent + waiter.ttl / RENEWALS_PER_TTL,
         }
     }
 

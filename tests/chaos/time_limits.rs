@@ -140,7 +140,7 @@ fn limit_is_kept_without_a_cluster() {
             others.into_iter().for_each(|agent| sim.nemesis(NemesisOp::Isolate(agent)));
         };
         let (queued, ()) =
-            futures_util::future::join(acquire(sim, cluster.lease("held"), 11 * S, true), outage).await;
+            futures_util::future::join(acquire(sim, cluster.lease("held"), 5 * S, true), outage).await;
         assert!(queued.unwrap_err().has_unknown_effect());
         for request in REQUESTS {
             for (limit, waits) in [(100 * MS, true), (100 * MS, false), (3 * S, true)] {

@@ -6,10 +6,12 @@
 //! [`AcquireError::Unknown`], which promises nothing.
 //!
 //! A wait that times out is the exception. Thousands can end together, or the disks can be slow, so no time is enough for the
-//! confirmation. If the cluster still answers the waiter's renewals, the caller gets [`AcquireError::TimedOut`] without it. Nobody
+//! confirmation. If the cluster answers a last renewal of the waiter, the caller gets [`AcquireError::TimedOut`] without it. Nobody
 //! uses or renews that lease id again, so it is gone within the ttl.
 
-use std::time::Duration;
+use std::{convert::Infallible, future::pending, pin::pin, time::Duration};
+
+use futures_util::{FutureExt as _, future::maybe_done};
 
 use super::Acquisition;
 use crate::{
@@ -17,9 +19,10 @@ use crate::{
     lease::{
         cancel_on_drop::{CancelOnDrop, cancel_timeout},
         renewer::WaiterHandle,
+        time_limit::FURTHER_TIME,
     },
     rpc::{Cause, RequestError},
-    runtime,
+    runtime::{self, Either},
 };
 
 impl Acquisition {
@@ -28,7 +31,12 @@ impl Acquisition {
         if matches!(reason, AcquireError::Stopped { .. }) {
             return reason;
         }
-        match cancel.run(self.cancel_time()).await {
+        let failure = cancel.run(self.cancel_time()).await;
+        self.error_after_cancel(failure, reason)
+    }
+
+    fn error_after_cancel(&self, failure: Option<RequestError>, reason: AcquireError) -> AcquireError {
+        match failure {
             None => reason,
             Some(failure @ RequestError::Stopped(_)) => self.error_of(failure),
             // It may still have the lease or its place in the queue. The reason promises that it has neither.
@@ -43,19 +51,28 @@ impl Acquisition {
         waiter: WaiterHandle,
         reason: AcquireError,
     ) -> AcquireError {
-        // A grant to the waiter of a job would count as a run, which its caller must know.
-        let is_ordinary =
-            matches!(reason, AcquireError::TimedOut { .. }) && !self.job.has_period() && waiter.is_renewed();
         drop(waiter);
-        if !is_ordinary {
+
+        // A grant to the waiter of a job would count as a run, which its caller must know.
+        if !matches!(reason, AcquireError::TimedOut { .. }) || self.job.has_period() {
             return self.give_up(cancel, reason).await;
         }
 
-        // The call still waits a moment for the confirmation, because its process may end next.
+        // A renewal waits neither for a disk nor behind other cancellations, so its answer shows that the cluster works. The call
+        // still waits a moment for the confirmation, because its process may end next.
         let id = cancel.id;
-        cancel.run(self.cancel_time()).await;
-        self.open_cancels.remove(id);
-        reason
+        let mut renewal = pin!(maybe_done(self.context.queue.renew(id, FURTHER_TIME)));
+        let beside = renewal.as_mut().then(|()| pending::<Infallible>());
+        let Either::First(failure) = runtime::select2(cancel.run(self.cancel_time()), beside).await;
+        if failure.is_some() {
+            renewal.as_mut().await;
+        }
+
+        if let Some(Ok(_)) = renewal.take_output() {
+            self.open_cancels.remove(id);
+            return reason;
+        }
+        self.error_after_cancel(failure, reason)
     }
 
     /// The caller's error if an attempt fails that was not the first. Waits until the earlier lease ids are cancelled.

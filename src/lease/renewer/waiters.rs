@@ -22,8 +22,6 @@ const UNPOLLED_RENEWALS: u32 = 1;
 pub(super) struct WaiterEntry {
     pub(super) ttl: Duration,
     pub(super) next_renewal: Moment,
-    /// When its last successful renewal was sent, or else its request.
-    pub(super) renewed_at: Moment,
     pub(super) lost: watch::Sender<bool>,
     /// When its future was polled last.
     last_poll: Moment,
@@ -61,17 +59,6 @@ impl WaiterHandle {
         }
     }
 
-    /// Whether the cluster answers the renewals: none has been due for a third of the ttl.
-    pub(in super::super) fn is_renewed(&self) -> bool {
-        let now = self.renewer.clock.now();
-        match self.renewer.lock().entries.get(&self.id) {
-            Some(RenewalEntry { subject: Subject::Waiter(waiter), .. }) => {
-                now.since(waiter.renewed_at) < 2 * waiter.ttl / RENEWALS_PER_TTL
-            }
-            _ => false,
-        }
-    }
-
     /// Notes that the waiting future is polled. Call it at least every [`UNPOLLED_MAX`].
     pub(in super::super) fn note_poll(&self) {
         let now = self.renewer.clock.now();
@@ -105,14 +92,7 @@ impl Renewer {
     ) -> WaiterHandle {
         let (lost, receiver) = watch::channel(false);
         let next_renewal = sent + ttl / RENEWALS_PER_TTL;
-        let waiter = WaiterEntry {
-            ttl,
-            next_renewal,
-            renewed_at: sent,
-            lost,
-            last_poll: self.clock.now(),
-            renewals: 0,
-        };
+        let waiter = WaiterEntry { ttl, next_renewal, lost, last_poll: self.clock.now(), renewals: 0 };
         // If the agent or client stops, its requests fail. So the waiting future fails too.
         let state = self.lock();
         if !state.is_stopped {

@@ -9,11 +9,12 @@ import asyncio
 import functools
 import queue
 import sys
-import threading
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from typing import ParamSpec, TypeVar
+
+from ._greenlets import OwnThread
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
@@ -58,7 +59,7 @@ def _start(function: Callable[[], _T]) -> Future[_T]:
 
     # Python 3.12 starts no thread in an exit hook.
     with suppress(RuntimeError):
-        threading.Thread(target=run, name="leasehold-files", daemon=True).start()
+        OwnThread(target=run, name="leasehold-files", daemon=True).start()
         return future
     run()
     return future

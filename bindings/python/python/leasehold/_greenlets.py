@@ -29,6 +29,10 @@ def _reset_after_fork() -> None:
 _forks.reset_in_child(_reset_after_fork)
 
 
+class OwnThread(threading.Thread):
+    """A thread of this package. It runs no work under a lease, so the exit doesn't count it."""
+
+
 def refuse_eventlet() -> None:
     """Under eventlet, a waiting call would stop all green threads, also the one that it waits for."""
     patcher = sys.modules.get("eventlet.patcher")
@@ -45,7 +49,7 @@ def _has_patched_threads() -> bool:
 def start_real_thread(function: Callable[[], None], name: str) -> None:
     """Starts a daemon thread of the operating system, even if gevent has replaced threads with greenlets."""
     if not _has_patched_threads():
-        threading.Thread(target=function, name=name, daemon=True).start()
+        OwnThread(target=function, name=name, daemon=True).start()
         return
 
     start, get_ident = sys.modules["gevent.monkey"].get_original("_thread", ["start_new_thread", "get_ident"])
@@ -62,7 +66,7 @@ def start_real_thread(function: Callable[[], None], name: str) -> None:
 
 def is_alone() -> bool:
     """Whether no other thread or greenlet of the program lives. Those of this package don't count."""
-    own = _own_threads | {thread.ident for thread in threading.enumerate() if thread.name.startswith("leasehold-")}
+    own = _own_threads | {thread.ident for thread in threading.enumerate() if isinstance(thread, OwnThread)}
 
     # `threading` doesn't know the threads of `_thread`, of gevent's pool, or of a server that embeds Python.
     if len(sys._current_frames().keys() - own) > 1:

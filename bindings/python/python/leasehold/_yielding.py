@@ -5,12 +5,12 @@ from __future__ import annotations
 import inspect
 import logging
 import math
-import threading
 from collections.abc import Callable
 from typing import Any
 
 from . import _events, _native
 from ._arguments import Duration, seconds
+from ._greenlets import OwnThread
 from ._reports import Waiter
 
 YieldTo = bool | Callable[[Waiter], object]
@@ -39,7 +39,7 @@ def yield_options(yield_to: YieldTo, yield_after: Duration) -> dict[str, Any]:
 
 def start_testing_waiters(lease: _native.Lease, test: Callable[[Waiter], object]) -> None:
     """The thread ends with the lease. Under gevent, it is a greenlet."""
-    threading.Thread(target=_test_waiters, args=(lease, test), name="leasehold-yield", daemon=True).start()
+    OwnThread(target=_test_waiters, args=(lease, test), name="leasehold-yield", daemon=True).start()
 
 
 def _test_waiters(lease: _native.Lease, test: Callable[[Waiter], object]) -> None:

@@ -83,8 +83,6 @@ const FINAL_READ_TIME: Duration = Duration::from_millis(5);
 const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// How long killed processes may take to disappear.
 const KILL_TIMEOUT: Duration = Duration::from_secs(1);
-/// A look for new process groups takes at most one part in so many of the guard's time.
-const SCAN_SHARE: u32 = 10;
 /// Reap at most this many processes before reading the clock again.
 const REAPED_AT_ONCE_MAX: usize = 64;
 
@@ -307,7 +305,7 @@ impl Guard {
 
             // Launchers make their groups right after the start.
             let pause = (now.since(self.started) / 4).clamp(EXIT_CHECK_INTERVAL, CLOCK_CHECK_INTERVAL);
-            self.next_look = now + pause.max(self.tree.scan_time().min(CLOCK_CHECK_INTERVAL) * SCAN_SHARE);
+            self.next_look = now + pause;
         }
         self.next_look.since(now).max(FINAL_READ_TIME)
     }

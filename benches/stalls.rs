@@ -222,6 +222,7 @@ fn measure(pattern: &str, count: usize) -> [Duration; 3] {
     let address =
         TcpListener::bind("127.0.0.1:0").and_then(|port| port.local_addr()).expect("a port").to_string();
     let builder = Agent::builder("agent").listen(&address).founders([&address]).data_dir(folder.path());
+    let builder = builder.ttl_max(TTL).danger_holders_gone();
     let agent = for_agent.block_on(builder.start()).expect("an agent");
 
     let probe = for_probe.block_on(connect(&address, "probe".to_owned()));

@@ -408,11 +408,13 @@ impl LeaseRequest {
     /// [`AcquireError::Held`], whose [`waiter_ahead`](crate::leases::HolderInfo::waiter_ahead) names the set's caller, and
     /// `inspect` shows the set in the queue.
     ///
-    /// But a request never queues behind a waiter that its own group blocks:
+    /// But a request passes a waiter that its own group blocks:
     ///
     /// 1. A group holds "a".
     /// 2. Another group asks for the set of "a" and "b", and has to wait.
-    /// 3. The first group asks for "b". Behind the set, each would wait for the other for ever. So it gets "b" at once.
+    /// 3. The first group asks for "b". Behind the set, each would wait for the other for ever. So it gets "b".
+    ///
+    /// The leader finds that out in the background. That takes one more commit, and longer beside thousands of waiters.
     ///
     /// The same holds for longer chains of waiters. So a waiting set never deadlocks groups that take plain names in one order.
     ///

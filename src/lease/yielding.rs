@@ -141,7 +141,9 @@ impl Yields {
                 self.turns.wait(name).await;
             }
         };
-        let limit = (SET_TURN + waiters.holding_time_min).min(left.unwrap_or(Duration::MAX));
+
+        // The request then needs some time to pass that set.
+        let limit = (SET_TURN + waiters.holding_time_min).min(left.unwrap_or(Duration::MAX) / 2);
         let _ = runtime::timeout(limit, turns).await;
     }
 }

@@ -154,7 +154,7 @@ fn pack<T>(items: Vec<T>, item_size: impl Fn(&T) -> usize + Copy, size_max: usiz
 /// How much of a batch a request takes. Each one fits.
 fn size_of_request(table: &LeaseTable, request: &[Part]) -> usize {
     let commands = request.iter().flat_map(|part| &part.commands);
-    commands.map(|entry| table.names_of(&entry.command)).sum::<usize>().min(BATCH_MAX)
+    commands.map(|entry| table.names_of(&entry.command, BATCH_MAX)).sum::<usize>().min(BATCH_MAX)
 }
 
 /// The log entry with these parts, of which there is at least one. It has the slot until it is applied or rejected.
@@ -472,7 +472,16 @@ mod tests {
 
         let size = |command, count| size_of_request(&table, &[Part::new(vec![entry(command); count]).0]);
         let cancel = |id| Command::Cancel { lease_id: LeaseId::from_bits(id) };
-        assert_eq!([size(acquire(0), 1), size(cancel(102), 2), size(cancel(2), 2)], [100, 200, 2]);
+        assert_eq!([size(acquire(0), 1), size(cancel(0), 2)], [100, 2]);
+
+        // The end of a holder gives a turn to the first waiter.
+        assert_eq!(size(cancel(2), 2), 2 * (1 + 100));
+
+        let subtree = NameSet::all([""; 0], ["gpu"]).ok();
+        assert_eq!(
+            size(Command::Acquire(Acquire { set: subtree, ..Acquire::sample("gpu", 0, "agent") }), 1),
+            1 + 2 * 100
+        );
         assert_eq!(size(cancel(102), BATCHED_REQUESTS_MAX), BATCH_MAX);
     }
 

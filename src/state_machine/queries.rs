@@ -1,7 +1,7 @@
 //! Reading a lease table: lease ids, counts, and everything at once. `listings.rs` reads by name.
 
 use super::{
-    Command, FinalState, LeaseLocation, LeaseRecord, LeaseTable, LeaseView, LockDelay, LockDelayInfo, Waiter,
+    FinalState, LeaseLocation, LeaseRecord, LeaseTable, LeaseView, LockDelay, LockDelayInfo, Waiter,
 };
 use crate::types::{AgentName, LeaseId, Name, NameSet, Token};
 
@@ -204,23 +204,6 @@ impl LeaseTable {
             lock_delays: self.lock_delays.len(),
             ended_ids: self.tombstones.len(),
         }
-    }
-
-    /// How many names and subtrees a command asks for or ends; at least 1. The time to apply it grows with that.
-    pub(crate) fn names_of(&self, command: &Command) -> usize {
-        let set = match command {
-            Command::Release { lease_id, .. } | Command::Cancel { lease_id } if !self.sets.is_empty() => {
-                match self.locations.get(lease_id) {
-                    Some(LeaseLocation::SetHolder(token)) => self.set_with_token(*token),
-                    Some(LeaseLocation::SetWaiter(order)) => {
-                        self.sets.waiters.get(order).map(|waiter| &waiter.set)
-                    }
-                    _ => None,
-                }
-            }
-            _ => command.acquire().and_then(|acquire| acquire.set.as_ref()),
-        };
-        set.map_or(1, NameSet::len)
     }
 
     /// How many names the leases and waiters have together.

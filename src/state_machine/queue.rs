@@ -8,8 +8,8 @@
 //!   that a `Revoke` named. Before format 7, so does the last holder if its lease expired and has a lock delay.
 //!
 //! [`grant_to_chosen_then_next`](LeaseTable::grant_to_chosen_then_next) applies these rules. It runs in the step that frees the
-//! name. So a handover costs one commit, and a name is never free while an agent waits for it (rule L6). If sets wait, too,
-//! `sets/turns.rs` decides the order among them and the first waiters.
+//! name. So a handover costs one commit (rule L6). If sets wait, too, `sets/turns.rs` and the leader's sweep decide the order
+//! among them and the first waiters.
 
 use std::{collections::btree_map, sync::Arc};
 

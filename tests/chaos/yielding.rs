@@ -318,7 +318,7 @@ fn holder_waits_only_for_a_while_for_a_set_that_its_own_lease_blocks() {
         let mut lease = request().acquire().await.unwrap();
         let _backup = queue(&sim, agent.lease_subtree("db").program("backup")).await;
 
-        for (next, wait) in [(request(), 11 * S), (request().wait_at_most(2 * S), 2 * S)] {
+        for (next, wait) in [(request(), 11 * S), (request().wait_at_most(4 * S), 2 * S)] {
             lease.recalled().await;
             lease.release().await.unwrap();
             let began = sim.now();

@@ -124,13 +124,13 @@ impl LimitedAgent {
     }
 
     /// Starts an agent that accepts acquires over HTTP, in whose cluster the returned lease holds "orders".
-    fn with_held_name(commands: &str) -> (Self, Lease) {
+    fn with_held_name(commands: &str) -> (Self, (Lease, Client)) {
         let token = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&token, TOKEN).unwrap();
         let agent = Self::start(commands, &["--http-token-file", token.path().to_str().unwrap()]);
-        let request = agent.connect("holder").unwrap().lease("orders").ttl(TIMEOUT);
-        let lease = agent.runtime.block_on(request.acquire()).unwrap();
-        (agent, lease)
+        let client = agent.connect("holder").unwrap();
+        let lease = agent.runtime.block_on(client.lease("orders").ttl(TIMEOUT).acquire()).unwrap();
+        (agent, (lease, client))
     }
 
     /// Sends an acquire that waits. The answer is all that the connection will read.
@@ -219,7 +219,7 @@ fn only_open_files_limit_the_acquires_that_wait_over_http() {
         return println!("SKIPPED: the test needs {} open files", 2 * WAITERS);
     }
 
-    let (agent, lease) = LimitedAgent::with_held_name("true");
+    let (agent, (lease, _client)) = LimitedAgent::with_held_name("true");
     let client = agent.connect("observer").unwrap();
     let waiters: Vec<_> = (0..WAITERS).map(|number| agent.wait_over_http("orders", number)).collect();
     let count = || agent.runtime.block_on(client.inspect("orders")).unwrap().waiter_count;
@@ -235,7 +235,7 @@ fn only_open_files_limit_the_acquires_that_wait_over_http() {
 
 #[test]
 fn acquire_over_http_is_told_to_retry_later_if_it_lacks_files_to_wait() {
-    let (agent, _lease) = LimitedAgent::with_held_name("ulimit -n 64");
+    let (agent, (_lease, _client)) = LimitedAgent::with_held_name("ulimit -n 64");
     let _clients = agent.fill();
     let answer = |name, number| std::io::read_to_string(agent.wait_over_http(name, number)).unwrap();
 

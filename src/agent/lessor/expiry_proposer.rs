@@ -14,6 +14,9 @@ use crate::{
     types::{AgentName, LeaseId, Name, Token, limits::STORAGE_QUEUE_MAX},
 };
 
+/// An entry is full with this many names.
+const ENTRY_NAMES_MAX: usize = 4_096;
+
 /// See the module's documentation.
 pub(super) struct ExpiryProposer {
     lessor: Arc<Lessor>,
@@ -34,6 +37,30 @@ impl ExpiryProposer {
     /// Proposes the end of these lease ids, for the term whose deadlines have passed.
     pub(super) async fn propose(
         self: Arc<Self>,
+        term: u64,
+        mut targets: Vec<(LeaseId, Option<Token>)>,
+        mut causes: Vec<ExpiryCause>,
+    ) {
+        // Large sets end in several entries, one after another, so that renewals get in between.
+        while !targets.is_empty() {
+            let count = self.count_for_one_entry(&targets);
+            self.propose_entry(term, targets.drain(..count).collect(), causes.drain(..count).collect()).await;
+        }
+    }
+
+    /// At least 1.
+    fn count_for_one_entry(&self, targets: &[(LeaseId, Option<Token>)]) -> usize {
+        let reading = self.lessor.replica.read();
+        let mut names = 0;
+        let last = targets.iter().position(|(id, _)| {
+            names += reading.table().names_of_end(id);
+            names >= ENTRY_NAMES_MAX
+        });
+        last.map_or(targets.len(), |last| last + 1)
+    }
+
+    async fn propose_entry(
+        &self,
         term: u64,
         targets: Vec<(LeaseId, Option<Token>)>,
         causes: Vec<ExpiryCause>,

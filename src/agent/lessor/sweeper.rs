@@ -1,7 +1,7 @@
 //! Runs the leader's sweeps, and proposes what they find. `src/state_machine/sets/sweep/` has the rule.
 //!
 //! A sweep runs on another thread, whenever the table says that one is due, and once in each new term. Its grants are proposed one
-//! entry after another, so that renewals get in between. Then the sweeper pauses, so it takes a fifth of a core at most.
+//! entry after another, so that renewals get in between. Then the sweeper pauses, so it usually takes a fifth of a core at most.
 //!
 //! Nothing here carries safety: `apply` checks each grant. And no result needs to survive this leader, because the next one sweeps
 //! again.
@@ -23,6 +23,8 @@ use crate::{
 
 /// The pause after a sweep is this many times as long as the sweep.
 const PAUSE_FACTOR: u32 = 4;
+/// A sweep also takes long if its process is stopped meanwhile.
+const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// The requests that wait for the next sweep. Their number needs no limit, because a pending future belongs to each.
 #[derive(Default)]
@@ -87,7 +89,7 @@ pub(super) async fn run(lessor: &Lessor) {
         match sweep(lessor, term, undecided).await {
             Some(work) => {
                 last_sweep = (term, due_at);
-                runtime::sleep(PAUSE_FACTOR * work).await;
+                runtime::sleep(PAUSE_MAX.min(PAUSE_FACTOR * work)).await;
             }
             // Usually this node was deposed. If not, no later change may come to wake the sweeper.
             None => {

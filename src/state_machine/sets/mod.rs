@@ -12,6 +12,7 @@
 //! | Who else is granted, who passes a waiter, and why is there no deadlock? | `sweep/`, which runs outside `apply` |
 //! | How are those grants applied? | `grants.rs` |
 //! | Who is granted by an entry of formats 4 to 6? | `old_rule/` |
+//! | How much work is a command? | `cost.rs` |
 //! | How does a set enter and leave the table? | `changes.rs` |
 //! | What must always hold? | `invariants.rs` |
 //!
@@ -28,6 +29,7 @@
 
 mod changes;
 mod conflicts;
+mod cost;
 mod grants;
 mod index;
 mod invariants;

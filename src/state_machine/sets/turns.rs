@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// The waiters that get a turn from one command have this many names at most.
-const TURN_NAMES_MAX: usize = 4_096;
+pub(super) const TURN_NAMES_MAX: usize = 4_096;
 /// A subtree counts as this many names. With more names in use below it, it gives no turn and gets none.
 const SUBTREE_NAMES_MAX: usize = 64;
 
@@ -115,9 +115,13 @@ impl LeaseTable {
 
     /// Whether a look at everything below this member is cheap.
     fn is_small(&self, member: &SetMember) -> bool {
-        let plain = below(&self.names, member).map(drop);
-        let lanes = self.sets.held.below(member).chain(self.sets.wanted.below(member)).map(drop);
-        plain.chain(lanes).nth(SUBTREE_NAMES_MAX).is_none()
+        self.names_below(member).nth(SUBTREE_NAMES_MAX).is_none()
+    }
+
+    /// One item for each name and each lane that is in use below a subtree.
+    pub(super) fn names_below<'a>(&'a self, member: &'a SetMember) -> impl Iterator<Item = ()> {
+        let lanes = self.sets.held.below(member).chain(self.sets.wanted.below(member));
+        below(&self.names, member).map(drop).chain(lanes.map(drop))
     }
 
     /// Grants to a waiting set, or to the first waiter of a plain name. If any one of its names will do, it gets this one. Without a

@@ -227,8 +227,10 @@ impl TcpTransport {
         identity: watch::Receiver<LocalIdentity>,
         settings: TcpSettings,
     ) -> Result<Self, BindError> {
-        let hosts = settings.hosts(listen).await;
-        let bound = hosts.and_then(|hosts| settings.network.listen(&hosts));
+        // Of a name with both kinds of addresses, the other agents call the primary ones.
+        let hosts = settings.hosts(listen).await.map(super::dual_stack::split);
+        let bound =
+            hosts.and_then(|(primary, secondary)| settings.network.listen(&[primary, secondary].concat()));
         Ok(Self::new(identity, settings, Some(bound.map_err(|error| BindError::new(listen, &error))?)))
     }
 

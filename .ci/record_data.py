@@ -8,8 +8,6 @@ Each recording is an archive, and a JSON file with what the program reported at 
   snapshot, and under `log/` in the log entries after it.
 - `cluster`: the directories of three founders that were stopped. The last one lacks the lease `late`.
 - `local`: the directory of a local cluster whose server was killed while a command held a lease.
-- `joiners`: the directories of one founder and of two voters that have joined it, all stopped.
-- `mixed`: the directories of two voters of a fleet whose third voter was in memory. All three were killed.
 - `last-sets`, `last-run`, `last-delay`: the directory of an only agent that was killed. It has no snapshot, and its log
   ends with waiting sets, with a job that still runs, or with a lock delay.
 - `certs`: an authority, and a certificate for each role.
@@ -107,12 +105,8 @@ class Recorder:
         return ["done", "running"]
 
     def end_with_a_lock_delay(self) -> list[str]:
-        # A lock delay admits an agent with the name of its last holder.
-        self.create_lock_delay("resumed")
-        self.lease_ids["expired anna"] = self.lease_ids.pop("resumed anna")
-        self.acquire("resumed", "anna")
         self.create_lock_delay("delayed")
-        return ["resumed", "delayed"]
+        return ["delayed"]
 
     def write_two_entries(self, number: int) -> None:
         lease_id = f"f1e2d3c4b5a69788{number + 1:016x}"
@@ -194,51 +188,6 @@ def record_local(stack: ExitStack, folder: Path, program: Path, archive: Path) -
     return reports
 
 
-def report_voters(cluster: LoopbackCluster) -> dict[str, Any]:
-    """Waits until three agents vote, and leaves a holder and a waiter in their cluster."""
-    cluster.wait_for_agents()
-    wait_for("three voters", lambda: [one["role"] for one in cluster.query("members")].count("follower") == 2)
-
-    hold = ["held", "--ttl", "24h", *HOLD]
-    cluster.client("holder", "run", "--as", "anna", *hold).wait_for_output("\n")
-    cluster.client("waiter", "run", "--as", "bert", *hold)
-    wait_for("the waiter", lambda: cluster.query("holder", "held")[0]["waiters"])
-    return {"statuses": cluster.query("status"), "names": cluster.query("holder", "held")}
-
-
-def record_joiners(stack: ExitStack, folder: Path, program: Path, archive: Path) -> dict[str, Any]:
-    cluster = LoopbackCluster(stack, folder, program, 3)
-    founder = cluster.addresses[0]
-    cluster.spawn_agent(0, "--founder", founder, *NO_BOOTSTRAP_WAIT).ready()
-    for index in [1, 2]:
-        cluster.spawn_agent(index, "--join", founder)
-    reports = report_voters(cluster)
-
-    for index in [2, 1, 0]:
-        cluster.agents[index].stop()
-    pack(archive, folder, *cluster.names)
-    return reports
-
-
-def record_mixed(stack: ExitStack, folder: Path, program: Path, archive: Path) -> dict[str, Any]:
-    cluster = LoopbackCluster(stack, folder, program, 3)
-    fleet = ["--discover", cluster.all_addresses, "--expect", "3", "--ttl-max", "24h"]
-    for index in range(3):
-        cluster.spawn_agent(index, *fleet, *NO_BOOTSTRAP_WAIT)
-    cluster.wait_for_agents()
-
-    # An agent in memory can't skip the bootstrap wait, so it takes the place of a durable one.
-    cluster.agents[2].stop()
-    cluster.in_memory = True
-    cluster.spawn_agent(2, *fleet)
-    reports = report_voters(cluster)
-
-    # An agent in memory that stops would leave the cluster.
-    cluster.kill_agents()
-    pack(archive, folder, *cluster.names[:2])
-    return reports
-
-
 def record_end_of_log(
     write: Callable[[Recorder], list[str]], stack: ExitStack, folder: Path, program: Path, archive: Path
 ) -> dict[str, Any]:
@@ -270,8 +219,6 @@ RECORDINGS: dict[str, Callable[[ExitStack, Path, Path, Path], dict[str, Any]]] =
     "data": record_data,
     "cluster": record_cluster,
     "local": record_local,
-    "joiners": record_joiners,
-    "mixed": record_mixed,
     "last-sets": partial(record_end_of_log, Recorder.end_with_waiting_sets),
     "last-run": partial(record_end_of_log, Recorder.end_with_a_run),
     "last-delay": partial(record_end_of_log, Recorder.end_with_a_lock_delay),

@@ -26,8 +26,7 @@ pub(crate) fn free_addresses(count: usize) -> Vec<String> {
     harness::free_addresses(count).expect("loopback ports").iter().map(ToString::to_string).collect()
 }
 
-/// The builder of one agent. The first five are founders, and the others join them. Without a folder, the agent keeps its
-/// state in memory.
+/// The builder of one agent. Without a folder, it keeps its state in memory.
 pub(crate) fn agent_builder(
     at: usize,
     addresses: &[String],

@@ -95,6 +95,8 @@ pub struct AgentBuilder {
     forget_after: Duration,
     /// Whether all agents of a new cluster vote also if they are two or four. For clusters that tests make.
     pub(crate) allows_even_voters: bool,
+    /// Whether `expect` brings no limit of the ttl. For the founders of a simulation.
+    pub(crate) allows_any_ttl: bool,
     timing: Timing,
     /// Replaces that of `timing`.
     ttl: Option<Duration>,
@@ -131,6 +133,7 @@ impl Default for AgentBuilder {
             dead_after: None,
             forget_after: DEFAULT_FORGET_AFTER,
             allows_even_voters: false,
+            allows_any_ttl: false,
             timing: Timing::default(),
             ttl: None,
             holders_gone: false,

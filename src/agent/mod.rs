@@ -488,7 +488,7 @@ impl Agent {
     }
 
     /// Resolves when the agent has stopped, with the reason: it was shut down, it left the cluster, its storage
-    /// failed, it is the only member beside the cluster to [join](crate::AgentBuilder::join), or its runtime was dropped. Cancel-safe.
+    /// failed, it is the only voter beside the cluster to [join](crate::AgentBuilder::join), or its runtime was dropped. Cancel-safe.
     pub async fn stopped(&self) -> String {
         self.shared.current.wait_until_stopped().await
     }

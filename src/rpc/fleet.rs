@@ -41,9 +41,9 @@ pub(crate) struct Introduction {
     /// Only release 0.2.0 sets and reads this.
     #[serde(with = "Since::<6>")]
     pub(crate) is_continuous: bool,
-    /// Whether it has a data directory, and its cluster has no other member (`agent/forming/belonging/succession.rs`).
+    /// Whether it has a data directory, and its cluster has no other voter (`agent/forming/belonging/succession.rs`).
     #[serde(with = "Since::<7>")]
-    pub(crate) is_only_member: bool,
+    pub(crate) is_only_voter: bool,
     /// The answer to [`MEET`] has it beside the introduction. `None` in the answer to `Request::Meet`.
     #[serde(skip)]
     pub(crate) standing: Option<Standing>,

@@ -195,8 +195,8 @@ mod switch {
         InitIgnoresSilence,
         /// The larger tokens win, also those of a trial.
         TrialReplacesCluster,
-        /// The only member of a cluster reopens although listed agents are silent.
-        OnlyMemberIgnoresSilence,
+        /// The only voter of a cluster reopens although listed agents are silent.
+        OnlyVoterIgnoresSilence,
         /// Agents in memory get votes beside agents with data directories.
         StorageMixes,
         /// An executor takes a will for ended although its process lives.

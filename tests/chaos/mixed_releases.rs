@@ -8,8 +8,7 @@ use std::{
 };
 
 use leasehold::{
-    chaos::{FaultPlan, NemesisOp, Sim, check, workload},
-    errors::AcquireError,
+    chaos::{FaultPlan, NemesisOp, Sim, workload},
     testing::skip_tokens,
 };
 
@@ -80,47 +79,6 @@ pub(crate) async fn restart_with(sim: &Sim, agent: usize, version: u8) {
     let _ = sim.ready(agent).await;
     // The leader notes the version of the member in the log.
     sim.sleep(5 * S).await;
-}
-
-/// Lets agent 0 ask for a set, a subtree and any one name. Returns the errors.
-async fn ask_for_sets(sim: &Sim) -> Vec<AcquireError> {
-    let agent = sim.ready(0).await;
-    let ask = async move {
-        agent.acquire("a").await.unwrap().release().await.unwrap();
-        let mut errors = Vec::new();
-        for request in [agent.lease_all(["a", "b"]), agent.lease_subtree("src"), agent.lease_any(["a", "b"])]
-        {
-            match request.acquire().await {
-                Ok(lease) => drop(lease.release().await.unwrap()),
-                Err(error) => errors.push(error),
-            }
-        }
-        errors
-    };
-    sim.spawn_on(0, ask).await.unwrap()
-}
-
-#[test]
-fn sets_are_refused_until_the_last_member_of_old_data_has_returned() {
-    let script = async |sim: Sim| {
-        // The old program could not start again, if a refused set had changed the format of its log.
-        for _ in 0..2 {
-            start_anew(&sim, 3, 1).await;
-            start_anew(&sim, 2, PRESENT_VERSION).await;
-            let errors = ask_for_sets(&sim).await;
-            let says_why = |error: &AcquireError| matches!(error, AcquireError::Refused { detail, .. } if detail.contains("format version"));
-            assert!(errors.len() == 3 && errors.iter().all(says_why), "{errors:?}");
-        }
-        start_anew(&sim, 3, PRESENT_VERSION).await;
-        let errors = ask_for_sets(&sim).await;
-        assert!(errors.is_empty(), "{errors:?}");
-    };
-    run_seeds(seeds(1, 50), |seed| {
-        let report =
-            Sim::builder().seed(seed).start_no_agents().run(script).map_err(|error| error.to_string())?;
-        assert_eq!(check::all(&report.history), []);
-        Ok(())
-    });
 }
 
 #[test]

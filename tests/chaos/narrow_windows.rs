@@ -33,7 +33,8 @@ fn restart_of_a_holder(full_after: Option<Duration>) -> Start {
     let script = async |sim: Sim| {
         let leader = find_leader(&sim).await;
         let holder = (leader + 1) % 3;
-        let _lease = sim.ready(holder).await.lease("orders.db").ttl(HOUR).acquire().await.unwrap();
+        let request = sim.ready(holder).await.lease("orders.db").ttl(HOUR).ends_with_process();
+        let _lease = sim.spawn_on(holder, request.acquire()).await.unwrap().unwrap();
         // So each step takes a while, and the holder writes to its disk during it.
         delay_all_links(&sim, 20 * MS);
         let writer = sim.ready(leader).await;

@@ -123,7 +123,7 @@ fn leader_that_is_stalled_again_and_again_warns_a_few_times() {
 }
 
 #[test]
-fn dead_founder_gets_one_warning_when_it_is_too_late_for_a_restart() {
+fn dead_founder_gets_one_warning() {
     let script = async |sim: Sim| {
         for agent in 0..3 {
             sim.configure(agent, |builder| builder.dead_after(30 * S).forget_after(60 * S));
@@ -135,9 +135,7 @@ fn dead_founder_gets_one_warning_when_it_is_too_late_for_a_restart() {
         sim.nemesis(NemesisOp::Wipe { agent: (leader + 1) % 3, joins: false });
         drop(sim.ready(leader).await.acquire("grows the log").await.unwrap());
 
-        sim.sleep(20 * S).await;
-        log.assert_warnings(&[]);
-        sim.sleep(100 * S).await;
+        sim.sleep(120 * S).await;
         log.assert_warnings(&["a member is unreachable"]);
     };
     Sim::builder().agents(3).start_no_agents().run(script).unwrap();

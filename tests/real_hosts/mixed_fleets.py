@@ -146,15 +146,15 @@ def check_mixed_fleet(fleet: Fleet, old: Path, new: Path) -> None:
 
     (newer,) = fleet.start({3: new, 4: old, 5: new}, slice(3, 6))
     assert newer != older
-    # One agent with the whole list makes the two clusters meet.
-    fleet.agents[3].stop()
-    assert fleet.start({3: new}, slice(0, 6)) == {newer}
-    wait_for("one cluster of six", lambda: fleet.clusters(0) == [newer] * 6)
-    tokens.append(fleet.token(0))
-    for index in (0, 2, 4):
+    # The whole list makes the two clusters meet. The agents of the older one wait outside until they have it, too.
+    for index in (3, 4, 5):
         fleet.agents[index].stop()
         assert fleet.start({index: new}, slice(0, 6)) == {newer}
+    for index, program in first.items():
+        fleet.agents[index].stop()
+        assert fleet.start({index: program}, slice(0, 6)) == {newer}
         tokens.append(fleet.token(index))
+    wait_for("one cluster of six", lambda: fleet.clusters(0) == [newer] * 6)
     assert tokens == sorted(set(tokens)), f"the tokens don't grow: {tokens}"
 
 

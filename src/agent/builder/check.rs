@@ -311,7 +311,8 @@ impl AgentBuilder {
     fn checked_timing(&self, faults: &mut Vec<ConfigFault>) -> (Timing, Option<Duration>) {
         // A limit protects nothing where a new cluster doesn't wait.
         let waits_by_itself = self.expect.is_some() && !self.holders_gone && !self.backends.is_in_process();
-        let default = Some(self.timing.ttl_max_default).filter(|wait| waits_by_itself && !wait.is_zero());
+        let default = Some(self.timing.ttl_max_default)
+            .filter(|wait| waits_by_itself && !wait.is_zero() && !self.allows_any_ttl);
         let ttl_max = self.ttl_max.or(default);
         let ttl = self.ttl.unwrap_or(self.timing.ttl.min(ttl_max.unwrap_or(Duration::MAX)));
         let timing = Timing { ttl, ..self.timing };

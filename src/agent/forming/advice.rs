@@ -88,8 +88,8 @@ fn advise(reason: &WaitFor) -> Advice {
             "choose one cluster; stop the agents of the other and the holders of its leases, and start those agents with \
              empty data directories",
         ),
-        WaitFor::AnswersForOnlyMember => Advice::new(
-            "this agent is the only member of its cluster, and waits for the agents in its list, which may have another one",
+        WaitFor::AnswersForOnlyVoter => Advice::new(
+            "this agent is the only voter of its cluster, and waits for the agents in its list, which may have another one",
             text![
                 "start them, or let this agent reach them; if its cluster has rightly shrunk to this agent, shorten the list",
                 set_by("AgentBuilder::discover")
@@ -385,13 +385,13 @@ impl StartRefusal {
                     .detail(text!["that cluster answers at {hosts:?}"])
                     .help(remedy)
             }
-            Self::OnlyMember { own, hosts } => {
+            Self::OnlyVoter { own, hosts } => {
                 let remedy = text![
                     "to join, stop the holders of this agent's leases, and start it with an empty data directory; to \
                      keep its own cluster, take each cluster out of the list of the other",
                     set_by("AgentBuilder::discover")
                 ];
-                text!["its data directory belongs to another cluster ({own}), of which it is the only member"]
+                text!["its data directory belongs to another cluster ({own}), of which it is the only voter"]
                     .detail(text![
                         "the cluster to join answers at {hosts:?}, and both would grant the same names"
                     ])

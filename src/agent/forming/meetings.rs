@@ -114,7 +114,7 @@ impl Meetings {
             cluster,
             secondary_hosts: lock(&self.secondary_hosts).clone(),
             is_continuous: false,
-            is_only_member: stance.is_only_member,
+            is_only_voter: stance.is_only_voter,
             standing: Some(standing),
         }
     }

@@ -70,7 +70,7 @@
 //! | kinship, verdict | whether another agent is of this fleet; whether another cluster is |
 //! | twin | another fleet with the same secret and the same discovery names, such as staging beside production |
 //! | newer, older | the cluster with the larger tokens, and the other one |
-//! | trial | a newer cluster whose list lacks the working one, or whose only member is one data directory |
+//! | trial | a newer cluster whose list lacks the working one, or whose only voter is one data directory |
 //! | report | tells a newer cluster how long the leases of an older one may last, so that it grants nothing until then |
 //! | generation | a cluster between two disaster recoveries; two generations that both have a leader are *rivals* |
 //!

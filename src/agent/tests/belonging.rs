@@ -79,7 +79,7 @@ impl Scene {
                 member: member(host),
                 secondary_hosts: Vec::new(),
                 is_continuous: false,
-                is_only_member: false,
+                is_only_voter: false,
                 timing: Timing::default(),
                 discover: discover.into_iter().map(String::from).collect(),
                 expect: if word.starts_with(['f', 'o']) { None } else { Some(3) },

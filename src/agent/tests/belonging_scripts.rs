@@ -130,7 +130,7 @@ impl Script {
             member: member(host),
             secondary_hosts: Vec::new(),
             is_continuous: false,
-            is_only_member: false,
+            is_only_voter: false,
             timing: Timing::default(),
             discover: vec!["cluster-name=chat".to_owned()],
             expect: None,

@@ -21,7 +21,7 @@ fn agent(has_leader: Option<bool>) -> Introduction {
         member: Member::default(),
         secondary_hosts: Vec::new(),
         is_continuous: false,
-        is_only_member: false,
+        is_only_voter: false,
         timing: Timing::default(),
         discover: Vec::new(),
         expect: Some(3),

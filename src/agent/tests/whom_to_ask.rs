@@ -106,7 +106,7 @@ impl Fleet {
             member: Member { agent: host(number), addr: host(number), ..Member::default() },
             secondary_hosts: Vec::new(),
             is_continuous: false,
-            is_only_member: false,
+            is_only_voter: false,
             timing: Timing::default(),
             discover: match self.list {
                 ListKind::Complete => vec!["app".to_owned(), "cluster-name=shop".to_owned()],

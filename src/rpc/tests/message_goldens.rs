@@ -374,7 +374,7 @@ fn encoding_of_responses_matches_golden_files() {
             timing: Timing::wan(),
             secondary_hosts: vec!["[fd00::1]:7100".to_owned()],
             is_continuous: true,
-            is_only_member: true,
+            is_only_voter: true,
             discover: vec!["app:7100".to_owned()],
             expect: Some(3),
             standing: None,

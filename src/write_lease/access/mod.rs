@@ -305,7 +305,8 @@ impl Access {
 
     /// Acquires the right to write. Unlike [`write_when_free`](Self::write_when_free), it doesn't wait for another
     /// writer. It does wait for the release of this access's
-    /// previous guard (at most a quarter of the ttl and 10 s), and for the provider's answer (`Raft`: at most 10 s).
+    /// previous guard (at most a quarter of the ttl and 10 s), and for the provider's answer. `Raft` answers within
+    /// 10 s, unless it [waits out a lease](crate::leases::LeaseRequest::try_acquire) from before the start of the only voter.
     ///
     /// Cancel-safe: after dropping the future, a lease that was granted in the meantime is cancelled (`Raft`) or
     /// expires.

@@ -5,7 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use leasehold::chaos::{InjectedBug, NemesisOp};
+use leasehold::{
+    chaos::{InjectedBug, NemesisOp},
+    members::ClusterId,
+};
 
 use super::{
     harness::{Fleet, Setup, Storage, TTL_MAX, tell},
@@ -177,24 +180,42 @@ fn one_agent_becomes_three() {
 }
 
 /// cluster.md, "Replacing a dead machine".
+async fn replace_dead_machine(fleet: &Fleet) -> ClusterId {
+    fleet.start_with_list(&[0, 1, 2], &[0, 1, 2]);
+    let cluster = fleet.settled().await;
+    fleet.apply(NemesisOp::PowerLoss(2));
+    fleet.sleep(5 * S).await;
+
+    for agent in [0, 1] {
+        fleet.stop([agent]);
+        fleet.stopped().await;
+        fleet.start_with_list(&[agent], &[0, 1, 3]);
+        assert_eq!(fleet.settled().await, cluster);
+    }
+    fleet.start_with_list(&[3], &[0, 1, 3]);
+    assert_eq!(fleet.settled().await, cluster);
+    fleet.until(20 * S, "the new machine votes", || fleet.voters(0) == [0, 1, 3]).await;
+    cluster
+}
+
 #[test]
 fn dead_machine_is_replaced_at_a_new_address() {
     for storage in [Storage::Disks, Storage::Memory] {
-        tell(storage, async |fleet| {
-            fleet.start_with_list(&[0, 1, 2], &[0, 1, 2]);
-            let cluster = fleet.settled().await;
-            fleet.apply(NemesisOp::PowerLoss(2));
-            fleet.sleep(5 * S).await;
-
-            for agent in [0, 1] {
-                fleet.stop([agent]);
-                fleet.stopped().await;
-                fleet.start_with_list(&[agent], &[0, 1, 3]);
-                assert_eq!(fleet.settled().await, cluster);
-            }
-            fleet.start_with_list(&[3], &[0, 1, 3]);
-            assert_eq!(fleet.settled().await, cluster);
-            fleet.until(20 * S, "the new machine votes", || fleet.voters(0) == [0, 1, 3]).await;
-        });
+        tell(storage, async |fleet| _ = replace_dead_machine(fleet).await);
     }
+}
+
+#[test]
+fn replaced_machine_that_returns_stays_outside_also_while_no_agent_leads() {
+    tell(Storage::Disks, async |fleet| {
+        let cluster = replace_dead_machine(fleet).await;
+        [0, 1, 3].into_iter().for_each(|agent| fleet.apply(NemesisOp::PowerLoss(agent)));
+        fleet.start([0, 2]);
+        fleet.sleep(2 * TTL_MAX).await;
+
+        fleet.start([1]);
+        assert_eq!(fleet.ready(1).await.status().cluster, cluster);
+        fleet.all_say(&[2], "every list has every agent that may vote").await;
+        fleet.wipe([2]);
+    });
 }

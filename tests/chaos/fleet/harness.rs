@@ -425,7 +425,8 @@ impl Fleet {
         let compete = async {
             loop {
                 if let Ok(lease) = handle.acquire("common").await {
-                    let _ = self.observe(lease).guard(self.sleep(self.random_duration(MS, 2 * S))).await;
+                    let lease = self.observe(lease);
+                    select(pin!(lease.lost()), pin!(self.sleep(self.random_duration(MS, 2 * S)))).await;
                 }
                 self.sleep(self.random_duration(100 * MS, S)).await;
             }

@@ -76,7 +76,7 @@ pub(crate) const BUGS: [InjectedBug; 16] = [
     InjectedBug::UnlistedAgentsVote,
     InjectedBug::InitIgnoresSilence,
     InjectedBug::TrialReplacesCluster,
-    InjectedBug::OnlyMemberIgnoresSilence,
+    InjectedBug::OnlyVoterIgnoresSilence,
     InjectedBug::StorageMixes,
 ];
 
@@ -104,7 +104,7 @@ pub(crate) fn run_story_of(seed: u64, bug: InjectedBug, is_injected: bool) -> Re
         InjectedBug::UnlistedAgentsVote => memory.run(one_cluster::first_agent_keeps_its_short_list),
         InjectedBug::InitIgnoresSilence => memory.run(one_cluster::init_beside_silent_agents),
         InjectedBug::TrialReplacesCluster => disks.run(one_cluster::plug_in_a_running_trial),
-        InjectedBug::OnlyMemberIgnoresSilence => disks.run(one_cluster::start_the_directory_of_a_trial),
+        InjectedBug::OnlyVoterIgnoresSilence => disks.run(one_cluster::start_the_directory_of_a_trial),
         InjectedBug::StorageMixes => disks.run(mixed_storage::add_agents_of_the_other_kind),
         _ => unreachable!("{bug:?} has no story"),
     }
@@ -121,7 +121,7 @@ fn bugs_of_a_fleet_are_found() {
             | InjectedBug::FormsWithoutEvidence => "two clusters",
             InjectedBug::UnlistedAgentsVote
             | InjectedBug::InitIgnoresSilence
-            | InjectedBug::OnlyMemberIgnoresSilence => "L12",
+            | InjectedBug::OnlyVoterIgnoresSilence => "L12",
             InjectedBug::TrialReplacesCluster => "the trial stops",
             InjectedBug::StorageMixes => "learner_only",
             InjectedBug::ForgetsAfterOneAnswer | InjectedBug::HintsCountAsComplete => {

@@ -114,7 +114,7 @@ pub(super) async fn start_the_directory_of_a_trial(fleet: &Fleet) {
     try_alone(fleet, 2).await;
     fleet.start_with_list(&[2], &ALL);
     fleet.sleep(2 * TTL_MAX).await;
-    fleet.all_say(&[2], "the only member of its cluster, and waits").await;
+    fleet.all_say(&[2], "the only voter of its cluster, and waits").await;
 
     fleet.apply(NemesisOp::HealAll);
     fleet.all_say(&[2], "start it with an empty data directory").await;
@@ -123,13 +123,39 @@ pub(super) async fn start_the_directory_of_a_trial(fleet: &Fleet) {
     // Nor does it win when no cluster has a leader yet.
     ALL.into_iter().for_each(|agent| fleet.apply(NemesisOp::PowerLoss(agent)));
     fleet.start(ALL);
-    fleet.all_say(&[2], "of which it is the only member").await;
+    fleet.all_say(&[2], "of which it is the only voter").await;
     assert_eq!(fleet.ready(0).await.status().cluster, cluster);
 }
 
 #[test]
 fn directory_of_a_trial_neither_grants_nor_replaces_the_cluster() {
     tell(Storage::Disks, start_the_directory_of_a_trial);
+}
+
+/// Of two founders, one votes.
+#[test]
+fn directory_of_a_trial_with_a_learner_neither_grants_nor_replaces_the_cluster() {
+    tell(Storage::Disks, async |fleet| {
+        let cluster = start_three(fleet).await;
+        fleet.wipe([2]);
+        fleet.partition(&[0, 1], &[2, 3]);
+        fleet.start_with_list(&[2, 3], &[2, 3]);
+        let _ = (fleet.ready(2).await, fleet.ready(3).await);
+        let voter = fleet.voters(2)[0];
+
+        // The voter doesn't wait for its own learner.
+        fleet.apply(NemesisOp::PowerLoss(2 + 3 - voter));
+        fleet.start_with_list(&[voter], &[2, 3]);
+        let _ = fleet.ready(voter).await;
+
+        fleet.start_with_list(&[voter], &[0, 1, voter]);
+        fleet.sleep(2 * TTL_MAX).await;
+        fleet.all_say(&[voter], "the only voter of its cluster, and waits").await;
+        fleet.apply(NemesisOp::HealAll);
+        fleet.all_say(&[voter], "start it with an empty data directory").await;
+        assert_eq!(fleet.ready(0).await.status().cluster, cluster);
+        fleet.assert_leases_kept(&[0, 1]);
+    });
 }
 
 pub(super) async fn init_beside_silent_agents(fleet: &Fleet) {
@@ -161,6 +187,8 @@ fn fleet_of_durable_agents_restarts_without_the_bootstrap_wait() {
         fleet.start(0..3);
         let cluster = fleet.settled().await;
 
+        // For the releases of the probes, which would otherwise last for their ttl.
+        fleet.sleep(S).await;
         (0..3).for_each(|agent| fleet.apply(NemesisOp::Crash(agent)));
         fleet.start(0..3);
         assert_eq!(fleet.settled_within(10 * S).await, cluster);

@@ -67,7 +67,8 @@ async fn voter_keeps_its_vote_when_another_member_takes_its_address() {
     let learner = with_timeout("the learner to join", spare(&own).start()).await.unwrap();
     let follower = cluster.followers().await[0];
     let (voter, address) = (cluster.agents[follower].status().node, cluster.addresses[follower].clone());
-    for agent in [&cluster.agents[follower], &learner] {
+    // In this order, so that no learner can take the vote.
+    for agent in [&learner, &cluster.agents[follower]] {
         agent.shutdown().await;
     }
     let learner = with_timeout("the learner to move", spare(&address).start()).await.unwrap();

@@ -117,16 +117,18 @@ async fn voters_with_data_directories_stay_three_and_return_with_their_tokens() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn agent_that_is_not_listed_waits_unless_it_never_votes() {
+async fn agent_that_plain_addresses_lack_starts_only_if_it_never_votes() {
     let addresses = free_addresses(3);
     let listed = replica(&addresses[..1]).start_in_background().await.unwrap();
     listed.init_holders_gone().await.unwrap();
-    let unlisted = replica(&addresses[..1]).listen(&addresses[1]).start_in_background().await.unwrap();
-    waits_for(&unlisted, &["lists this agent", "AgentBuilder::learner_only"]).await;
+    let unlisted = replica(&addresses[..1]).listen(&addresses[1]).start();
+    let refused = with_timeout("the refusal", unlisted).await.unwrap_err();
+    assert!(refused.to_string().contains("AgentBuilder::learner_only"), "{refused}");
+
     let learner = replica(&addresses[..1]).listen(&addresses[2]).learner_only(true).start();
     let learner = with_timeout("the learner", learner).await.unwrap();
     assert_eq!(learner.status().members.len(), 2);
-    join_all([&listed, &unlisted, &learner].map(Agent::shutdown)).await;
+    join_all([&listed, &learner].map(Agent::shutdown)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -207,7 +209,7 @@ async fn rollout_waits_for_a_refused_agent_and_not_for_replicas_without_agents()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_member_of_a_cluster_refuses_to_start_beside_the_cluster_to_join() {
+async fn only_voter_of_a_cluster_refuses_to_start_beside_the_cluster_to_join() {
     let addresses = free_addresses(2);
     let (other_list, own_list) = addresses.split_at(1);
     let folder = tempfile::tempdir().unwrap();
@@ -218,16 +220,18 @@ async fn only_member_of_a_cluster_refuses_to_start_beside_the_cluster_to_join() 
         agent.ready().await.unwrap();
         (agent, cluster)
     };
+    let other_folder = tempfile::tempdir().unwrap();
+    let other = replica(other_list).data_dir(other_folder.path());
+    start_alone(other.clone()).await.0.shutdown().await;
     let (trial, cluster) = start_alone(own.clone().discover(own_list)).await;
     trial.shutdown().await;
 
     // Silence is no reason to refuse, and no consent.
     let early = own.clone().join(&addresses).start_in_background().await.unwrap();
-    waits_for(&early, &["only member", &other_list[0]]).await;
+    waits_for(&early, &["only voter", &other_list[0]]).await;
     early.shutdown().await;
 
-    let other_folder = tempfile::tempdir().unwrap();
-    let (other, _) = start_alone(replica(other_list).data_dir(other_folder.path())).await;
+    let other = with_timeout("the restart", other.start()).await.unwrap();
     for builder in [own.clone().join(&addresses), own.clone().founders(&addresses)] {
         let refused = with_timeout("the refusal", builder.start()).await.unwrap_err();
         assert!(matches!(refused, StartError::MembershipRefused { .. }), "{refused}");

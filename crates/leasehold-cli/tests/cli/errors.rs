@@ -57,11 +57,6 @@ fn agent_explains_why_it_does_not_start() {
     agent(&["--memory-ttl-max", "1m"], 2, &["is gone", "--ttl-max"]);
     agent(&["--danger-holders-gone"], 2, &["in memory", "--ttl-max"]);
     fail(
-        &["agent", "--name", "a", "--listen", "0.0.0.0:7101", "--join", &other, "--danger-plaintext"],
-        2,
-        &["0.0.0.0:7101", "--advertise"],
-    );
-    fail(
         &["agent", "--name", "", "--listen", "nowhere", "--founder", &other],
         2,
         &["the agent's name is empty", "nowhere", "host:port"],
@@ -71,6 +66,12 @@ fn agent_explains_why_it_does_not_start() {
         2,
         &["its list lacks", &address, "--learner-only"],
     );
+    let (_, port) = address.split_once(':').unwrap();
+    let everywhere =
+        ["agent", "--listen", &format!("0.0.0.0:{port}"), "--join", &other, "--danger-plaintext"];
+    let unlisted = Process::spawn(&mut leasehold(&everywhere));
+    wait_for("the remedy", || unlisted.stderr().contains("--advertise").then_some(()));
+    unlisted.kill();
     fail(&["agent", "--name", "a", "--listen", &address], 2, &["--discover", "--founder"]);
     let (host, _) = address.split_once(':').unwrap();
     let args = ["agent", "--name", "a", "--listen", host, "--founder", &address];

@@ -231,22 +231,20 @@ fn running_cluster_moves_from_founders_and_certificates_to_discovery_and_a_secre
 }
 
 #[test]
-fn replica_that_is_not_among_the_founders_joins_them() {
+fn replica_that_is_not_among_the_founders_joins_them_only_as_a_learner() {
     let cluster = Cluster::start("4s");
-    let (founders, addresses) = (cluster.addresses().join(","), free_addresses::<2>());
-    for (address, flags) in addresses.iter().zip([&[][..], &["--learner-only"]]) {
-        let mut agent = Process::spawn(
-            leasehold(&["agent", "--listen", address, "--founder", &founders])
-                .args(NO_EARLIER_CLUSTER)
-                .args(["--ttl", "4s", "--data-dir"])
-                .arg(cluster.path(address))
-                .args(flags),
-        );
-        first_line(&mut agent);
-        let members = cluster.json(&["members"]);
-        let member = members.iter().find(|member| member["address"] == **address).unwrap();
-        assert_eq!(member["may_vote"], flags.is_empty());
-    }
+    let (founders, [address]) = (cluster.addresses().join(","), free_addresses());
+    let start = |flags: &[&str]| {
+        let args = ["agent", "--listen", &address, "--founder", &founders, "--ttl", "4s", "--data-dir"];
+        Process::spawn(leasehold(&args).arg(cluster.path(&address)).args(NO_EARLIER_CLUSTER).args(flags))
+    };
+    start(&[]).wait().assert(2, &["its list lacks its address", "--learner-only"]);
+
+    let mut learner = start(&["--learner-only"]);
+    first_line(&mut learner);
+    let members = cluster.json(&["members"]);
+    let member = members.iter().find(|member| member["address"] == *address).unwrap();
+    assert_eq!(member["may_vote"], false);
 }
 
 #[test]

@@ -105,7 +105,7 @@ fn systemd_is_notified_before_there_is_a_majority() {
 
 #[test]
 fn status_for_systemd_follows_the_quorum() {
-    let [own, other] = free_addresses();
+    let [own, other, third] = free_addresses();
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("notify");
     let systemd = UnixDatagram::bind(&socket).unwrap();
@@ -118,15 +118,18 @@ fn status_for_systemd_follows_the_quorum() {
         });
     };
 
-    let founders = format!("{own},{other}");
+    let founders = format!("{own},{other},{third}");
     let mut agent = leasehold(&["agent", "--name", "b", "--listen", &own, "--founder", &founders]);
     agent.args(NO_EARLIER_CLUSTER).arg("--data-dir").arg(dir.path().join("b"));
     let _agent = Process::spawn(agent.env("NOTIFY_SOCKET", socket));
 
     for _ in 0..2 {
-        let (second_voter, _) = start(&other, &founders, &dir.path().join("a"));
+        let others = [&other, &third].map(|address| {
+            let mut agent = leasehold(&["agent", "--listen", address, "--founder", &founders]);
+            Process::spawn(agent.args(NO_EARLIER_CLUSTER).arg("--data-dir").arg(dir.path().join(address)))
+        });
         wait_for_message("STATUS=serving");
-        second_voter.kill();
+        others.into_iter().for_each(|voter| _ = voter.kill());
         wait_for_message("STATUS=waiting for a majority of the agents");
     }
 }

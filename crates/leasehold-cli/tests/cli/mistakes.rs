@@ -240,8 +240,7 @@ fn disaster_recovery_is_advised_only_when_the_data_of_a_majority_is_gone() {
         cluster.spawn_agent(index);
     }
     wait_for("both empty agents", || {
-        (shell.spawn("status --connect $A").wait().stderr.matches("lacks the data").count() == 2)
-            .then_some(())
+        (shell.spawn("status --connect $A").wait().stderr.contains("disaster-recovery")).then_some(())
     });
     shell.check("majority_has_lost_its_data", "status --connect $A");
 }

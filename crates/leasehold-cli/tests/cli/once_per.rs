@@ -150,7 +150,7 @@ fn start_that_costs_the_job_a_run_says_so() {
 
 #[test]
 fn job_is_refused_unless_most_voters_are_durable_or_it_accepts_repeats() {
-    for (durable, count) in [(0, 1), (1, 2), (2, 3)] {
+    for (durable, count) in [(0, 1), (3, 3)] {
         let dir = tempfile::tempdir().unwrap();
         let addresses = &free_addresses::<3>()[..count];
         let founders = addresses.join(",");

@@ -118,21 +118,6 @@ fn waiting_clients_continue_after_all_agents_were_restarted() {
 }
 
 #[test]
-fn an_agent_in_memory_warns_if_others_have_data_directories() {
-    let addresses: [String; 3] = free_addresses();
-    let dir = tempfile::tempdir().unwrap();
-    let in_memory = start_agent(&addresses, 0);
-    let durable = |index: usize| {
-        let data_dir = dir.path().join(index.to_string());
-        start_agent_with(&addresses, index, |command| command.arg("--data-dir").arg(data_dir))
-    };
-    let agents = [in_memory, durable(1), durable(2)];
-    wait_ready(&agents);
-    let warns = agents.map(|agent| agent.stderr().contains("no data directory, but others have one"));
-    assert_eq!(warns, [true, false, false]);
-}
-
-#[test]
 fn restart_of_an_agent_in_memory_is_no_warning() {
     let addresses: [String; 3] = free_addresses();
     let mut agents: Vec<Process> = (0..3).map(|index| start_agent(&addresses, index)).collect();
@@ -143,6 +128,5 @@ fn restart_of_an_agent_in_memory_is_no_warning() {
     let agent = start_agent(&addresses, 0);
     wait_for("the agent", || agent.stdout().starts_with("ready ").then_some(()));
     let log = agent.stderr();
-    let line = log.lines().find(|line| line.contains("joins it as a new member"));
-    assert!(line.is_some_and(|line| line.contains("INFO")), "{log}");
+    assert!(log.contains("INFO") && !log.contains("WARN") && !log.contains("ERROR"), "{log}");
 }

@@ -23,13 +23,13 @@ fn start_second_cluster(address: &str, dir: &TempDir) -> Process {
 
 #[test]
 #[ignore = "waits until the agent asks its list again; .ci/full runs it"]
-fn only_member_stops_with_the_error_of_its_start_when_the_cluster_to_join_answers() {
+fn only_voter_stops_with_the_error_of_its_start_when_the_cluster_to_join_answers() {
     let [own, other, nobody] = free_addresses();
     let [dir, other_dir] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let data = dir.path().to_str().unwrap();
     stop([start(&own, &["--founder", &own, "--data-dir", data])]);
 
-    // The only member would wait for a silent address, so an agent without a cluster answers there.
+    // The only voter would wait for a silent address, so an agent without a cluster answers there.
     let without_cluster = Process::spawn(&mut leasehold(&[
         "agent",
         "--name",
@@ -45,7 +45,7 @@ fn only_member_stops_with_the_error_of_its_start_when_the_cluster_to_join_answer
     drop(without_cluster);
 
     let mut to_join = start_second_cluster(&other, &other_dir);
-    let error = ["of which it is the only member", "start it with an empty data directory"];
+    let error = ["of which it is the only voter", "start it with an empty data directory"];
     alone.wait().assert(74, &error);
     assert!(to_join.is_running());
 

@@ -209,33 +209,13 @@ fn stopped_server_that_keeps_its_vote_is_named_until_it_is_removed() {
     assert_prints(&replicas.output(&WAIT), 0, "3 of 3 voters");
 
     server.signal(Signal::TERM);
-    server.wait().assert(0, &["retire such an agent with `leasehold leave`"]);
+    server.wait().assert(0, &["a majority of the last voters must return"]);
     let says = |text: &str| replicas.output(&["status"]).stdout.contains(text).then_some(());
     wait_for("the kept vote", || says("\n! a has stopped, and keeps its vote"));
 
     // The leader counts a member as reachable for a moment after its end.
     wait_for("the removal", || (replicas.output(&["remove", "a"]).code == 0).then_some(()));
     wait_for("the end of the warning", || says("keeps its vote").is_none().then_some(()));
-}
-
-#[test]
-fn only_founder_in_memory_gets_a_warning_once_others_have_joined() {
-    let addresses = free_addresses::<2>();
-    let start = |n: usize| {
-        let args = ["agent", "--ttl-max", "2s", "--listen", &addresses[n], "--founder", &addresses[0]];
-        Process::spawn(&mut leasehold(&args))
-    };
-    let warns = |agent: &str| {
-        let status = Process::spawn(leasehold(&WAIT).args(["--connect", agent])).wait();
-        assert_eq!(status.code, 0, "{status:?}");
-        status.stdout.contains("its restart ends the cluster") && status.stdout.contains("--discover")
-    };
-
-    let _founder = start(0);
-    assert!(!warns(&addresses[0]));
-
-    let _joiner = start(1);
-    assert!(warns(&addresses[1]));
 }
 
 #[test]

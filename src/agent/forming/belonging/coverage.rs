@@ -171,8 +171,14 @@ pub(super) fn wait_to_join(view: View<'_>, cluster: ClusterId) -> Option<Wait> {
     wait_for_lists(view, gaps, false).or_else(|| wait_for_storage(own, other_kind))
 }
 
-/// Why this agent can't go on in the cluster of its data directory, which has these voters.
-pub(super) fn wait_to_reopen(view: View<'_>, cluster: ClusterId, voters: &Voters) -> Option<Wait> {
+/// Why this agent can't go on in the cluster of its data directory, which has these voters. `has_lost_vote`: the other members
+/// know better.
+pub(super) fn wait_to_reopen(
+    view: View<'_>,
+    cluster: ClusterId,
+    voters: &Voters,
+    has_lost_vote: bool,
+) -> Option<Wait> {
     if !is_candidate(view.own) {
         return None;
     }
@@ -182,7 +188,8 @@ pub(super) fn wait_to_reopen(view: View<'_>, cluster: ClusterId, voters: &Voters
 
     let works = has_leader(view, cluster)
         || members.clone().any(|(_, member)| member.cluster.is_some_and(|known| known.has_leader));
-    let listers = members.filter(|(_, member)| if works { is_running(member) } else { !votes(view.own) });
+    let has_vote = votes(view.own) && !has_lost_vote;
+    let listers = members.filter(|(_, member)| if works { is_running(member) } else { !has_vote });
     wait_for_lists(view, find_gaps(view, needed, listers), votes(view.own))
 }
 

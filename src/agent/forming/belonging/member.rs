@@ -277,9 +277,10 @@ impl MemberState {
 fn note_role(context: &mut Context, view: View<'_>, node: &RunningNode) {
     context.stance.has_vote = node.voters.members.contains_key(&view.own.node);
 
-    // An agent that catches up also sees the membership from a time when its cluster had one member.
+    // An agent that catches up also sees the membership from a time when its cluster had one voter.
     if node.has_leader {
-        context.stance.is_only_member = context.rules.is_durable && node.is_leader && node.members.len() == 1;
+        context.stance.is_only_voter =
+            context.rules.is_durable && node.is_leader && node.voters.members.len() == 1;
     }
 }
 

@@ -90,7 +90,7 @@ pub(crate) struct Rules {
 }
 
 impl Rules {
-    /// The hosts and names that must answer before a cluster forms or an only member goes on, and have not. Hints needn't.
+    /// The hosts and names that must answer before a cluster forms or an only voter goes on, and have not. Hints needn't.
     fn missing_answers(&self, round: &Round) -> Hindrances {
         let mut silent = failed(&round.silent);
         if round.listing.is_complete() {
@@ -118,8 +118,8 @@ pub(crate) struct Stance {
     /// Whether it is a voter, in its data directory or in the last round. It stays one although its settings say
     /// `learner_only`, so it doesn't tell those.
     pub(crate) has_vote: bool,
-    /// See [`Introduction::is_only_member`].
-    pub(crate) is_only_member: bool,
+    /// See [`Introduction::is_only_voter`].
+    pub(crate) is_only_voter: bool,
 }
 
 enum State {

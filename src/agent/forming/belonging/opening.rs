@@ -29,10 +29,10 @@
 //! it.** A later generation counts only if the agent's own source of peers leads there, and no member of the stored
 //! cluster hears a leader.
 //!
-//! # The only member of a cluster
+//! # The only voter of a cluster
 //!
 //! Such an agent is a quorum by itself. If it was tried alone, and is now told to join others, both clusters would grant. So it waits
-//! while a host of its complete list is silent, or has another cluster. If that cluster works, and is older, the agent refuses to
+//! while a host of its complete list has another cluster, or is silent and none of its own learners. If that cluster works, and is older, the agent refuses to
 //! start (`succession.rs`).
 //!
 //! A quorum of several directories waits for no silent address: one dead machine would block each restart. Nor does a disaster
@@ -97,6 +97,10 @@ pub(super) struct Opening {
     /// Whether a round has not shown this agent's address.
     pub(super) is_unlisted: bool,
     stored: Option<OwnCluster>,
+    /// The addresses of its members.
+    stored_members: Vec<String>,
+    /// Whether the members that have answered the check all know that this agent has lost its vote.
+    has_lost_vote: bool,
     /// `None` in memory.
     check: Option<CopyCheck>,
     /// The number of addresses in the check's last question.
@@ -122,9 +126,9 @@ impl Opening {
         context.contacts.forget_last_round();
         context.sampler = Sampler::default();
         context.stance = Stance { may_forget: true, ..Stance::default() };
-        if let Some(Directory { node, has_log, has_commands, has_others, voters, .. }) = &directory {
+        if let Some(Directory { node, has_log, has_commands, voters, .. }) = &directory {
             context.stance.has_vote = voters.members.contains_key(node);
-            context.stance.is_only_member = *has_log && !has_others;
+            context.stance.is_only_voter = *has_log && voters.members.keys().eq([node]);
             context.stance.may_forget = context.can_forget(*has_commands, voters.are_mostly_in_memory());
         }
 
@@ -142,6 +146,7 @@ impl Opening {
         let mut state = Self { check: directory.map(CopyCheck::new), ..Self::default() };
         if let Some(StoredCluster { cluster, members }) = stored {
             state.stored = Some(cluster);
+            state.stored_members.clone_from(&members);
             context.contacts.remember(None, members);
             context.stance.stored_token = cluster.last_token;
             context.act(Action::NoteToken(cluster.last_token));
@@ -294,8 +299,8 @@ impl Opening {
 
         // One missed answer doesn't show that such a cluster has ended.
         self.wait_for_silent_successor(context, view, stored)
-            .or_else(|| self.wait_as_only_member(context, view, stored))
-            .or_else(|| coverage::wait_to_reopen(view, stored.id, &voters))
+            .or_else(|| self.wait_as_only_voter(context, view, stored))
+            .or_else(|| coverage::wait_to_reopen(view, stored.id, &voters, self.has_lost_vote))
             .map(Obstacle::Wait)
     }
 
@@ -324,9 +329,9 @@ impl Opening {
     }
 
     /// `None` unless this agent is a quorum by itself, and its list may have another cluster.
-    fn wait_as_only_member(&self, context: &Context, view: View<'_>, stored: OwnCluster) -> Option<Wait> {
-        injected!(OnlyMemberIgnoresSilence => return None);
-        if !view.own.is_only_member || self.is_unused_recovery() {
+    fn wait_as_only_voter(&self, context: &Context, view: View<'_>, stored: OwnCluster) -> Option<Wait> {
+        injected!(OnlyVoterIgnoresSilence => return None);
+        if !view.own.is_only_voter || self.is_unused_recovery() {
             return None;
         }
 
@@ -336,8 +341,10 @@ impl Opening {
             return Some(WaitFor::EndOfUnrelatedCluster.at(succession::members_of(&listed)));
         }
 
-        let silent = context.rules.missing_answers(view.round);
-        if silent.is_empty() { None } else { Some(WaitFor::AnswersForOnlyMember.at(silent)) }
+        // A dead learner must not block each restart.
+        let mut silent = context.rules.missing_answers(view.round);
+        silent.retain(|host, _| !self.stored_members.contains(host));
+        if silent.is_empty() { None } else { Some(WaitFor::AnswersForOnlyVoter.at(silent)) }
     }
 
     /// Whether to wait, because one of these clusters may be electing a leader, which would refuse this start.
@@ -391,7 +398,15 @@ impl Opening {
     fn handle_check(&mut self, context: &mut Context, answers: CheckAnswers) -> Transition {
         // A member that has come up since the round may be one that a list lacks, so one more round must follow.
         let has_new_member = answers.evidence.iter().any(|evidence| !self.met.contains(&evidence.node));
-        if has_new_member && self.step == Step::Checking {
+
+        // So must one if the directory is wrong about its vote: only a quorum may go on although a list lacks it.
+        let node = self.check.as_ref()?.directory.node;
+        let mut known = answers.evidence.iter().filter(|evidence| !evidence.voters.is_empty()).peekable();
+        self.has_lost_vote = context.stance.has_vote
+            && known.peek().is_some()
+            && known.all(|evidence| !evidence.voters.contains(&node));
+
+        if (has_new_member || self.has_lost_vote) && self.step == Step::Checking {
             self.step = Step::WaitingForMembers;
         }
 

@@ -37,7 +37,7 @@ pub(crate) enum WaitFor {
     VerdictOnTwin,
     SilentSuccessor,
     EndOfUnrelatedCluster,
-    AnswersForOnlyMember,
+    AnswersForOnlyVoter,
 
     // A newcomer that has found a cluster.
     EndOfRivals,
@@ -144,8 +144,8 @@ pub(crate) fn failed(failures: &Failures) -> Hindrances {
 pub(crate) enum StartRefusal {
     /// Its directory is an unused recovery of that cluster, which has a leader at these hosts.
     Rehearsal { hosts: Vec<String> },
-    /// It is the only member of the cluster `own`, and its list leads to that cluster, which has a leader at these hosts.
-    OnlyMember { own: ClusterId, hosts: Vec<String> },
+    /// It is the only voter of the cluster `own`, and its list leads to that cluster, which has a leader at these hosts.
+    OnlyVoter { own: ClusterId, hosts: Vec<String> },
     /// The list of that cluster, which has a leader at these hosts, has all of the cluster `own`, whose list lacks it.
     Trial { own: ClusterId, hosts: Vec<String> },
 }

@@ -68,7 +68,7 @@ impl Seeking {
             }
             Event::Formed(Formation::NotPlanned) => {
                 context.stance.is_forming = false;
-                context.stance.is_only_member = false;
+                context.stance.is_only_voter = false;
                 context.act(Action::AnswerCommands(None));
                 context.ask_only(Question::Promise);
                 context.ask(Pause::Backoff(1), Question::Meet);
@@ -94,7 +94,7 @@ impl Seeking {
                 Some(wait) => context.act(Action::Wait(wait)),
                 None => {
                     context.stance.is_forming = true;
-                    context.stance.is_only_member = context.rules.is_durable && founders.members().len() == 1;
+                    context.stance.is_only_voter = context.rules.is_durable && founders.voters().len() == 1;
                     context.ask_only(Question::Form(founders));
                     return None;
                 }

@@ -30,9 +30,9 @@
 //! their cluster would have. So for a candidate with a complete list (`coverage.rs`):
 //!
 //! - **Only a cluster whose list covers the candidate replaces its cluster.**
-//! - **A data directory that is its cluster's only member replaces no working cluster,** because it may have got the
+//! - **A data directory that is its cluster's only voter replaces no working cluster,** because it may have got the
 //!   fleet's list after its trial. Nor does anybody wait for it to get a leader.
-//! - **Such a newer cluster stops** when it meets a working one that has all of its hosts. An only member also stops when
+//! - **Such a newer cluster stops** when it meets a working one that has all of its hosts. An only voter also stops when
 //!   its own list leads to a working cluster. It gives nothing up, because the address may have passed to a stranger.
 //!
 //! Only the newer cluster stops, and only for one that it can't replace. So the two never both end.
@@ -168,8 +168,8 @@ pub(super) fn may_replace(view: View<'_>, newer: &SeenCluster<'_>, own: ClusterI
     }
 
     let mut members = view.answered_of(newer.known.id).map(|(_, member)| member);
-    let is_only_member = members.clone().any(|member| member.is_only_member);
-    if is_only_member && (has_leader(view, own) || !newer.known.has_leader) {
+    let is_only_voter = members.clone().any(|member| member.is_only_voter);
+    if is_only_voter && (has_leader(view, own) || !newer.known.has_leader) {
         return false;
     }
     members.any(|member| view.covers(member, view.own))
@@ -183,9 +183,10 @@ pub(super) fn is_spared(view: View<'_>, older: &SeenCluster<'_>) -> bool {
 
 /// Whether this newer cluster may not replace the own one, and will stop when that one works.
 pub(super) fn is_trial(view: View<'_>, newer: &SeenCluster<'_>, own: ClusterId) -> bool {
-    let will_stop =
-        |(_, member): (_, &Introduction)| member.is_only_member || view.has_hosts_of(view.own, member);
-    !may_replace(view, newer, own) && view.members_of(newer.known.id).all(will_stop)
+    let members = || view.members_of(newer.known.id).map(|(_, member)| member);
+    let will_stop = members().any(|member| member.is_only_voter)
+        || members().all(|member| view.has_hosts_of(view.own, member));
+    will_stop && !may_replace(view, newer, own)
 }
 
 /// The loss of the own cluster, if one of these newer ones replaces it.
@@ -223,8 +224,8 @@ pub(super) fn refuse_trial(view: View<'_>, cluster: OwnCluster) -> Option<StartE
         let is_listed_there = is_kin && relies_on_list(member) && view.has_hosts_of(member, own);
 
         let hosts = vec![host.clone()];
-        if own.is_only_member && round.hosts.contains(host) {
-            return Some(StartRefusal::OnlyMember { own: cluster.id, hosts }.into_error(other.id));
+        if own.is_only_voter && round.hosts.contains(host) {
+            return Some(StartRefusal::OnlyVoter { own: cluster.id, hosts }.into_error(other.id));
         }
         if is_listed_there && !view.covers(own, member) {
             return Some(StartRefusal::Trial { own: cluster.id, hosts }.into_error(other.id));

@@ -5,7 +5,7 @@ use super::*;
 /// Agents with plain addresses. Each word has a host, a colon and the hosts in its list. The first one is `a`. Then follow:
 ///
 /// - a digit if it has that cluster, and `?` if it hears no leader, or `!` if it doesn't even run yet;
-/// - `D` with a data directory, `L` as a learner, `J` without an expected number, and `O` as an only member.
+/// - `D` with a data directory, `L` as a learner, `J` without an expected number, and `O` as an only voter.
 ///
 /// A listed host without a word is silent.
 fn with_lists(words: &str) -> Scene {
@@ -30,7 +30,7 @@ fn with_lists(words: &str) -> Scene {
             listed: Some(list.clone()),
             discover: list,
             cluster: number.map(known),
-            is_only_member: word.contains('O'),
+            is_only_voter: word.contains('O'),
             standing: Some(Standing { is_running: !word.contains('!'), ..Standing::default() }),
             ..Scene::drawn("").own
         }
@@ -192,13 +192,13 @@ fn trial_stops_only_for_an_older_working_cluster_that_it_cannot_replace() {
 }
 
 #[test]
-fn only_member_waits_for_silent_hosts_and_for_other_clusters() {
+fn only_voter_waits_for_silent_hosts_and_for_other_clusters() {
     let cases = [
         ("a:aO2!", "CheckDirectory"),
         ("a:abcO2! b:abc c:abc", "CheckDirectory"),
         ("a:abcO2! b:abc", "c: silent"),
         ("a:abcO2! b:abc1! c:abc1!", "another cluster than the one in this data directory"),
-        ("a:abcO2! b:abc1", "of which it is the only member"),
+        ("a:abcO2! b:abc1", "of which it is the only voter"),
     ];
     assert_each(&cases, |scene| reopen_as('a', scene));
 }

@@ -100,6 +100,8 @@ impl SimCluster {
         let config = &self.0.config;
         let spares = (config.spares > 0).then(|| RUNNING_NAME.to_owned());
         builder.allows_even_voters = true;
+        // Their first start skips the bootstrap wait, and so has no limit. A restart must not bring one.
+        builder.allows_any_ttl = !config.in_memory && !slot.in_memory;
         builder = builder
             .discover((0..config.agents).map(first_address).chain(spares))
             .advertise(self.address(agent));

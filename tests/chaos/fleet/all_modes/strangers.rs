@@ -165,9 +165,9 @@ pub(super) async fn later_trial(site: &Site<'_>) {
 
     site.boot_early(&trial).await;
 
-    // With a complete list, an only member replaces no working cluster.
+    // With a complete list, an only voter replaces no working cluster.
     if size == 1 && !site.source.has_hints() {
-        site.all_say(&trial, "of which it is the only member").await;
+        site.all_say(&trial, "of which it is the only voter").await;
         site.wipe(trial);
         assert_eq!(site.settled().await, clusters.working);
     } else {

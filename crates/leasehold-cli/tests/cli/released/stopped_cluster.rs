@@ -147,6 +147,27 @@ fn stopped_cluster_starts_without_one_member_and_keeps_its_format_until_that_ret
 }
 
 #[test]
+fn cluster_of_format_1_refuses_sets_until_its_last_member_has_returned() {
+    let ask = |cluster: &Cluster| {
+        let agent = &cluster.agents[0];
+        let requests = [agent.lease_all(["a", "b"]), agent.lease_subtree("src"), agent.lease_any(["a", "b"])];
+        requests.map(|request| cluster.runtime.block_on(request.acquire()).map(drop))
+    };
+
+    let mut cluster = Cluster::stopped("0.1.0");
+    cluster.start(&MEMBERS[..2]);
+    for result in ask(&cluster) {
+        let refusal = result.unwrap_err();
+        assert!(!refusal.is_retryable() && refusal.to_string().contains("format version"), "{refusal}");
+    }
+    assert_eq!(cluster.formats(), [1, 1]);
+
+    cluster.start(&MEMBERS[2..]);
+    cluster.wait_for_new_format();
+    ask(&cluster).into_iter().for_each(Result::unwrap);
+}
+
+#[test]
 fn founder_and_its_joiners_start_with_all_they_had() {
     let mut cluster = Cluster::recorded("0.2.0", "joiners", &MEMBERS);
     for _ in 0..2 {

@@ -92,11 +92,14 @@ pub use crate::interface::groups::object_store_0_14;
 pub use crate::write_lease::conformance;
 
 // For the `leasehold` program.
-#[doc(hidden)]
-pub use crate::error::diagnostics;
 #[cfg(feature = "tls")]
 #[doc(hidden)]
 pub use crate::types::text;
+#[doc(hidden)]
+pub use crate::{
+    error::diagnostics,
+    lease::{TermEnd, Terms},
+};
 
 /// Declares a module for each of these pages in `docs/`. rustdoc shows it, and runs its examples as tests.
 macro_rules! pages {

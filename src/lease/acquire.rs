@@ -17,7 +17,10 @@
 
 mod context;
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use bytes::Bytes;
 
@@ -68,15 +71,16 @@ const USE_ACCESS: &str = "give the RaftLease to Access::read_write as WriteLease
 /// | [`on_wait`](Self::on_wait) | none | a callback for the position in the queue |
 /// | [`subtree`](Self::subtree) | none | adds all names below a root to the lease |
 /// | [`program`](Self::program) | the agent or client | the deadlock group, whose leases may wait for this request |
-#[must_use = "call acquire() or try_acquire() to send the request"]
+#[derive(Clone)]
+#[must_use = "call acquire(), try_acquire() or singleton() to send the request"]
 pub struct LeaseRequest {
-    context: Arc<LeaseContext>,
+    pub(super) context: Arc<LeaseContext>,
     names: RequestedNames,
     program: Option<Result<AgentName, NameError>>,
     ttl: Option<Duration>,
     wait_at_most: Option<Duration>,
     metadata: Bytes,
-    policy: RenewalPolicy,
+    pub(super) policy: RenewalPolicy,
     is_guard: bool,
     has_watchdog: bool,
     ends_with_process: bool,
@@ -389,7 +393,7 @@ impl LeaseRequest {
     /// # drop(lease); Ok(()) }
     /// ```
     pub fn on_wait(mut self, callback: impl FnMut(u64) + Send + 'static) -> Self {
-        self.on_wait = Some(Box::new(callback));
+        self.on_wait = Some(Arc::new(Mutex::new(callback)));
         self
     }
 
@@ -469,7 +473,7 @@ impl LeaseRequest {
         Arc::new(acquisition).run(&mut None).await
     }
 
-    fn validate(self, wait: bool) -> Result<Acquisition, AcquireError> {
+    pub(super) fn validate(self, wait: bool) -> Result<Acquisition, AcquireError> {
         let (name, set) = self.names.check()?;
         let program = self.program.transpose()?;
         look_alike::log_warning(name.as_str());

@@ -64,7 +64,7 @@ const NO_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 const NOT_YET_PAUSE: Duration = Duration::from_millis(50);
 
 /// A callback for the position in the queue.
-pub(super) type OnWait = Box<dyn FnMut(u64) + Send>;
+pub(super) type OnWait = Arc<std::sync::Mutex<dyn FnMut(u64) + Send>>;
 
 /// A valid request for a lease, from the first message to the answer.
 pub(super) struct Acquisition {

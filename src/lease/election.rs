@@ -16,15 +16,17 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::Stream;
-use tokio_util::sync::CancellationToken;
 
 pub use self::graceful::WorkResult;
-use super::{ClusterHandle, Lease, LeaseRequest, Released, Waiters, watch::Watch};
+use super::{
+    ClusterHandle, Lease, LeaseRequest, Released, Waiters,
+    terms::{self, Terms},
+    watch::Watch,
+};
 use crate::{
     error::{AcquireError, ReadError, ReleaseError},
     expiry::holder::LeaseLost,
     rpc::{Change, ChangeKind, Filter},
-    runtime,
     state_machine::HolderInfo,
     types::{Name, Token, text},
 };
@@ -156,37 +158,17 @@ impl Election {
             return Err(AcquireError::Refused { name: self.name.clone(), detail });
         }
 
-        let proposal = proposal.into();
+        let request = self.candidacy().metadata(proposal);
+        let mut terms = Terms::default();
         loop {
-            let leadership = self.campaign_patiently(|| self.candidacy().metadata(proposal.clone())).await?;
-            match leadership.lease.guard(work(leadership.token())).await {
+            let lease = terms.next(&request).await?;
+            match lease.guard(work(lease.token())).await {
                 Ok(output) => {
-                    self.resign(leadership).await;
+                    terms::release(&lease, false).await;
                     return Ok(output);
                 }
                 Err(lost) => tracing::info!(%lost, "leadership was lost; campaigning again"),
             }
-        }
-    }
-
-    /// Repeats a campaign until it succeeds, or fails for good.
-    async fn campaign_patiently(
-        &self,
-        request: impl Fn() -> LeaseRequest,
-    ) -> Result<Leadership, AcquireError> {
-        loop {
-            match request().acquire().await {
-                Err(error) if error.is_retryable() => {
-                    tracing::info!(name = %self.name, %error, "a campaign failed; campaigning again");
-                }
-                result => return result.map(Leadership::from),
-            }
-        }
-    }
-
-    async fn resign(&self, leadership: Leadership) {
-        if let Err(error) = leadership.resign().await {
-            tracing::info!(name = %self.name, %error, "the resignation was not confirmed; the leadership ends within the ttl");
         }
     }
 
@@ -219,14 +201,12 @@ impl fmt::Debug for Election {
 #[must_use = "dropping the leadership resigns; keep it in a variable while the work runs"]
 pub struct Leadership {
     lease: Lease,
-    /// Cancelled when [`Election::lead_gracefully`] ends.
-    recall: CancellationToken,
 }
 
 /// Converts an election's lease. Its holder is the leader.
 impl From<Lease> for Leadership {
     fn from(lease: Lease) -> Self {
-        Self { lease, recall: CancellationToken::new() }
+        Self { lease }
     }
 }
 
@@ -252,12 +232,12 @@ impl Leadership {
     /// end. In the last two cases it is still valid, so finish the work and drop it. See [`Lease::is_recalled`].
     #[must_use]
     pub fn is_recalled(&self) -> bool {
-        self.recall.is_cancelled() || self.lease.is_recalled()
+        self.lease.is_recalled()
     }
 
     /// Resolves when [`is_recalled`](Self::is_recalled) becomes true. Cancel-safe; any number of tasks may wait.
     pub async fn recalled(&self) {
-        runtime::select2(self.recall.cancelled(), self.lease.recalled()).await;
+        self.lease.recalled().await;
     }
 
     /// The lease of the leadership.

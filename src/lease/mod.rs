@@ -12,7 +12,7 @@
 //! | When does a waiter recall a holder? | `yielding.rs` |
 //! | How does a request reach the cluster? | `command_queue.rs`, `requester.rs`, `attempts.rs` |
 //! | Which methods do agents and clients share? | `cluster.rs`, `admin.rs`, `watch.rs` |
-//! | What else can leases be used for? | `election.rs`, `shards/` |
+//! | What else can leases be used for? | `singleton.rs`, `election.rs`, `shards/`; `terms.rs` is their loop |
 //! | How does a resource reject old holders? | `fence.rs`, `fenced_object/` |
 
 mod acquire;
@@ -40,7 +40,9 @@ mod requested_names;
 mod requester;
 mod shards;
 mod single_call;
+mod singleton;
 mod state;
+mod terms;
 pub(crate) mod time_limit;
 mod transfer;
 mod watch;
@@ -90,6 +92,7 @@ pub use self::{
     error::{Error, Result, TransferError},
     fence::{Fence, FenceError},
     shards::{Shard, ShardError, ShardRequest, ShardWorker, WorkerInfo, shard_of},
+    terms::{TermEnd, Terms},
     transfer::Transferred,
     watch::Watch,
     yielding::Waiters,
@@ -155,6 +158,8 @@ pub struct Lease {
     /// That of its release, or 0.
     exit_code: AtomicI32,
     has_grace_period: bool,
+    /// See [`recall`](Self::recall).
+    is_asked_back: AtomicBool,
     /// Whether `state` has a [`Yielding`](yielding::Yielding). So other leases take no lock to find that out.
     may_yield: bool,
 }
@@ -220,7 +225,17 @@ impl Lease {
         crate::metrics::add_held_leases(1.0);
         let (needs_release, exit_code) = (AtomicBool::new(true), AtomicI32::new(0));
         let has_grace_period = policy.grace_period().is_some();
-        Some(Self { context, grant, state, needs_release, exit_code, has_grace_period, may_yield: false })
+        let (is_asked_back, may_yield) = (AtomicBool::new(false), false);
+        Some(Self {
+            context,
+            grant,
+            state,
+            needs_release,
+            exit_code,
+            has_grace_period,
+            is_asked_back,
+            may_yield,
+        })
     }
 
     pub(crate) fn state(&self) -> &Arc<LeaseState> {

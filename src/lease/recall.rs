@@ -27,17 +27,28 @@ impl Lease {
         self.state.held_until().since(self.state.clock().now())
     }
 
-    /// Whether to stop working. That has three causes:
+    /// Asks the work under the lease to end. The lease stays valid. Only for the loops of this project.
+    #[doc(hidden)]
+    pub fn recall(&self) {
+        self.is_asked_back.store(true, Ordering::Release);
+        self.state.wake_observers();
+    }
+
+    /// Whether to stop working. That has four causes:
     ///
     /// - The lease has ended.
     /// - It has a [grace period](crate::leases::LeaseRequest::grace_period), and its agent or client stops.
     /// - It [yields](crate::leases::LeaseRequest::yield_to) to a waiter.
+    /// - The future of its [singleton](crate::leases::LeaseRequest::singleton) has returned, so its threads and tasks should end, too.
     ///
-    /// In the last two cases it is still valid, so finish the work, and release or drop the lease.
+    /// In the last three cases it is still valid, so finish the work, and release or drop the lease.
     #[must_use]
     pub fn is_recalled(&self) -> bool {
         let is_stopping = self.has_grace_period && self.context.renewer.is_recalling();
-        is_stopping || self.is_yielding() || self.check().is_err()
+        is_stopping
+            || self.is_asked_back.load(Ordering::Acquire)
+            || self.is_yielding()
+            || self.check().is_err()
     }
 
     /// Resolves when [`is_recalled`](Self::is_recalled) becomes true. Cancel-safe; any number of tasks may wait.
@@ -51,7 +62,10 @@ impl Lease {
                 None => pending().await,
             }
         };
-        runtime::select2(runtime::select2(stop, waiter), self.state.lost()).await;
+        let end = self
+            .state
+            .ended_or(|| self.is_asked_back.load(Ordering::Acquire).then_some(LossReason::Released));
+        runtime::select2(runtime::select2(stop, waiter), end).await;
     }
 
     /// Ends the lease without a release, because its work may still run. [`check`](Self::check) fails from now on, with

@@ -6,6 +6,7 @@ use crate::{
 };
 
 /// See the module's documentation.
+#[derive(Clone)]
 pub(super) enum RequestedNames {
     One(Result<Name, NameError>),
     All { names: Vec<String>, subtrees: Vec<String> },

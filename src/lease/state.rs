@@ -222,13 +222,21 @@ impl LeaseState {
 
     /// Resolves when the lease has ended, with the reason. Cancel-safe.
     pub(crate) fn lost(&self) -> BoxFuture<'_, LossReason> {
+        self.ended_or(|| None)
+    }
+
+    /// The same, or when `other` has a reason. Call [`wake_observers`](Self::wake_observers) after it has got one.
+    pub(super) fn ended_or<'a>(
+        &'a self,
+        other: impl Fn() -> Option<LossReason> + Send + 'a,
+    ) -> BoxFuture<'a, LossReason> {
         Box::pin(async move {
             loop {
                 let observers = Arc::clone(self.lock().observers.get_or_insert_default());
                 // Created before the check, so that an end after the check notifies it.
                 let ended = observers.ended.notified();
-                if let Err(lost) = self.check() {
-                    return lost;
+                if let Some(reason) = self.check().err().or_else(&other) {
+                    return reason;
                 }
                 let left = self.deadline().since(self.clock.now());
                 let sleep = runtime::sleep_before_deadline(left).min(SLEEP_MAX);
@@ -236,6 +244,12 @@ impl LeaseState {
                 runtime::select2(ended, runtime::sleep(sleep)).await;
             }
         })
+    }
+
+    pub(super) fn wake_observers(&self) {
+        if let Some(observers) = &self.lock().observers {
+            observers.ended.notify_waiters();
+        }
     }
 
     /// Runs the program's work until the lease has ended. If that cuts the work short, its threads may still run, so the name must

@@ -187,6 +187,7 @@ impl Lease {
             state: self.state.clone(),
             needs_release: AtomicBool::new(false),
             exit_code: AtomicI32::new(0),
+            is_asked_back: self.is_asked_back.load(Ordering::Acquire).into(),
             has_grace_period: self.has_grace_period,
             may_yield: false,
         }

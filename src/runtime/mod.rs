@@ -17,6 +17,7 @@
 //! | `kill_timer.rs` | the timer with which a watchdog kills this process |
 //! | `log_limit.rs` | keeps an event that repeats from flooding the log |
 //! | `race.rs` | a wait for the first of three or more things, with named outcomes |
+//! | `signals.rs` | the signals that ask a program to end |
 //! | `task_output.rs` | the handle of a task, which keeps the type of its output from tokio |
 //! | `tasks.rs` | the tasks of one agent or client |
 //! | `turns.rs` | lets other tasks pass work that is heavy on the processor |
@@ -58,6 +59,7 @@ pub(crate) mod paused_clock;
 pub(crate) mod program_event;
 mod race;
 mod recent_delay;
+mod signals;
 #[cfg(feature = "chaos")]
 pub(crate) mod simulation;
 mod stopwatch;
@@ -78,6 +80,7 @@ pub(crate) use self::{
     log_limit::{LogLimit, SummedLog, log_limited},
     race::race,
     recent_delay::RecentDelay,
+    signals::termination_signal,
     stopwatch::Stopwatch,
     tasks::Tasks,
 };
@@ -111,7 +114,7 @@ pub(crate) fn sleep_before_deadline(left: Duration) -> Duration {
 }
 
 /// Locks a mutex, also after a panic. Use it for values that no call leaves half changed.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T: ?Sized>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

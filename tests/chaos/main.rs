@@ -101,6 +101,7 @@ mod sets;
 mod shards;
 mod shared_entries;
 mod shrink;
+mod singleton;
 mod slow_links;
 mod slow_parts;
 mod swarm;

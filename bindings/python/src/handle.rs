@@ -2,15 +2,16 @@
 
 use std::{
     pin::pin,
+    sync::Arc,
     task::{Context, Poll, Waker},
     time::Duration,
 };
 
 use leasehold::{
-    Agent, ClusterHandle, Token,
+    Agent, ClusterHandle, TermEnd, Token,
     diagnostics::{Diagnostic, SettingNames},
     errors::ReadError,
-    leases::{HolderInfo, Mode, Name, WaiterInfo, Waiters},
+    leases::{HolderInfo, LeaseRequest, Mode, Name, WaiterInfo, Waiters},
     members::MemberReport,
 };
 use pyo3::{exceptions::PyValueError, prelude::*};
@@ -51,6 +52,83 @@ struct AcquireOptions {
     program: Option<String>,
 }
 
+impl AcquireOptions {
+    fn request(
+        self,
+        connection: &Connection,
+        names: &Names,
+    ) -> PyResult<(LeaseRequest, Mode, Option<WaiterTests>)> {
+        let mode = match (self.shared, self.permits) {
+            (false, None) => Mode::Exclusive,
+            (true, None) => Mode::Shared,
+            (false, Some(of)) => Mode::Permits { of },
+            (true, Some(_)) => return Err(PyValueError::new_err("a lock has either shared or permits")),
+        };
+        let mut request = names
+            .request(connection)
+            .mode(mode)
+            .grace_period(GRACE_PERIOD)
+            .metadata(self.metadata)
+            .lock_delay(duration(self.lock_delay)?);
+        if let Some(ttl) = self.ttl {
+            request = request.ttl(duration(ttl)?);
+        }
+        if let Some(period) = self.once_per {
+            request = request.once_per(duration(period)?);
+        }
+        if self.retry_failed {
+            request = request.retry_failed();
+        }
+        if self.accept_repeats {
+            request = request.accept_repeats();
+        }
+        if let Some(program) = &self.program {
+            request = request.program(program);
+        }
+        if !self.renew {
+            request = request.without_renewal();
+        }
+        if self.watchdog {
+            request = request.watchdog();
+        }
+        if self.ends_with_process {
+            request = request.ends_with_process();
+        }
+
+        let mut waiter_tests = None;
+        if let Some(holding_time) = self.yield_after {
+            let waiters = if self.tests_waiters {
+                waiter_tests.insert(WaiterTests::new()).waiters()
+            } else {
+                Waiters::any()
+            };
+            request = request.yield_to(waiters.after(duration(holding_time)?));
+        }
+
+        Ok((request, mode, waiter_tests))
+    }
+}
+
+/// What a singleton remembers between its terms.
+#[pyclass(frozen, from_py_object, module = "leasehold._native")]
+#[derive(Clone, Default)]
+pub(crate) struct Terms(Arc<tokio::sync::Mutex<leasehold::Terms>>);
+
+#[pymethods]
+impl Terms {
+    /// No acquire is under way then, so nobody has the lock.
+    fn end(&self, has_failed: bool, was_recalled: bool) {
+        let end = match (has_failed, was_recalled) {
+            (true, _) => TermEnd::Failed,
+            (false, true) => TermEnd::Recalled,
+            (false, false) => TermEnd::Returned,
+        };
+        if let Ok(mut terms) = self.0.try_lock() {
+            terms.end(end);
+        }
+    }
+}
+
 /// An agent or client that Python uses.
 #[pyclass(frozen, module = "leasehold._native")]
 pub(crate) struct Handle {
@@ -82,6 +160,7 @@ impl Handle {
     }
 
     /// Acquires a lease. With `wait`, joins the queue if the name is not free.
+    #[expect(clippy::too_many_arguments, reason = "they are those of the call in Python")]
     fn acquire(
         &self,
         py: Python<'_>,
@@ -90,62 +169,21 @@ impl Handle {
         timeout: Option<f64>,
         options: AcquireOptions,
         own_leases: Option<OwnLeases>,
+        terms: Option<Terms>,
     ) -> PyResult<Call> {
         let connection = self.open_connection(py)?;
-        let mode = match (options.shared, options.permits) {
-            (false, None) => Mode::Exclusive,
-            (true, None) => Mode::Shared,
-            (false, Some(of)) => Mode::Permits { of },
-            (true, Some(_)) => return Err(PyValueError::new_err("a lock has either shared or permits")),
-        };
-        let mut request = names
-            .request(&connection)
-            .mode(mode)
-            .grace_period(GRACE_PERIOD)
-            .metadata(options.metadata)
-            .lock_delay(duration(options.lock_delay)?);
-        if let Some(ttl) = options.ttl {
-            request = request.ttl(duration(ttl)?);
-        }
-        if let Some(period) = options.once_per {
-            request = request.once_per(duration(period)?);
-        }
-        if options.retry_failed {
-            request = request.retry_failed();
-        }
-        if options.accept_repeats {
-            request = request.accept_repeats();
-        }
-        if let Some(program) = &options.program {
-            request = request.program(program);
-        }
+        let (mut request, mode, waiter_tests) = options.request(&connection, &names)?;
         let timeout = timeout.map(duration).transpose()?;
         if let Some(timeout) = timeout {
             request = request.wait_at_most(timeout);
-        }
-        if !options.renew {
-            request = request.without_renewal();
-        }
-        if options.watchdog {
-            request = request.watchdog();
-        }
-        if options.ends_with_process {
-            request = request.ends_with_process();
-        }
-
-        let mut waiter_tests = None;
-        if let Some(holding_time) = options.yield_after {
-            let waiters = if options.tests_waiters {
-                waiter_tests.insert(WaiterTests::new()).waiters()
-            } else {
-                Waiters::any()
-            };
-            request = request.yield_to(waiters.after(duration(holding_time)?));
         }
 
         Call::start(py, async move {
             let too_late = end_of_lookup(timeout);
             let acquire = pin!(async {
+                if let Some(terms) = terms {
+                    return Ok(terms.0.lock().await.next(&request).await?);
+                }
                 match own_leases {
                     Some(own_leases) => own_leases.acquire(&connection, request, wait, timeout).await,
                     None if wait => request.acquire().await.map_err(Failure::from),
@@ -156,6 +194,32 @@ impl Handle {
             match lease {
                 Ok(lease) => Ok(Lease::new(lease, connection.clone(), waiter_tests)),
                 Err(failure) => Err(failure.with_other_total(&connection, mode, too_late).await),
+            }
+        })
+    }
+
+    /// Checks the options of a singleton.
+    fn terms(&self, py: Python<'_>, names: Names, options: AcquireOptions) -> PyResult<Terms> {
+        let (request, ..) = options.request(&self.open_connection(py)?, &names)?;
+        request.check().map_err(|error| Failure::from(error).into_python(py))?;
+        Ok(Terms::default())
+    }
+
+    /// Waits for a close. Fails if an agent stops itself before.
+    fn ended(&self, py: Python<'_>) -> PyResult<Call> {
+        let connection = self.connection()?;
+        Call::start(py, async move {
+            let stopped = async {
+                match connection.agent() {
+                    Some(agent) => agent.stopped().await,
+                    None => std::future::pending().await,
+                }
+            };
+            match connection.until_closed(stopped).await {
+                Some(reason) if !connection.is_closing() => Err(Failure::rejected(
+                    Diagnostic::of("the agent has stopped").because(Diagnostic::new(reason)),
+                )),
+                _ => Ok(()),
             }
         })
     }

@@ -333,6 +333,13 @@ impl Lease {
         self.release(py, FAILED).map(drop)
     }
 
+    /// Asks the work to end. The lease stays valid.
+    fn recall(&self) {
+        if let Ok(shared) = self.shared.get() {
+            shared.lease().recall();
+        }
+    }
+
     fn add_thread(&self) {
         if let Ok(shared) = self.shared.get() {
             shared.threads.send_modify(|count| *count += 1);

@@ -57,7 +57,7 @@ mod _native {
         closing::{close_all, finish_stops, has_leases},
         errors::error_message,
         fence::{Admission, Fence},
-        handle::Handle,
+        handle::{Handle, Terms},
         lease::Lease,
         log::{flush_messages, next_messages, print_warnings},
         peers::Peers,

@@ -27,6 +27,7 @@ pub(crate) struct JoinOptions {
     address: Option<String>,
     program: Option<String>,
     join_within: Option<f64>,
+    ends_with_process: bool,
 }
 
 impl JoinOptions {
@@ -42,6 +43,9 @@ impl JoinOptions {
         }
         if let Some(program) = &self.program {
             request = request.program(program);
+        }
+        if self.ends_with_process {
+            request = request.ends_with_process();
         }
         Ok(request)
     }

@@ -13,6 +13,7 @@ use crate::{
         grant_polls::GrantPolls,
         renewer::Renewer,
         requester::Requester,
+        singleton::Refusal,
         state::{LeaseState, Watchdogs},
     },
     runtime::KillTimer,
@@ -26,6 +27,7 @@ pub(crate) struct LeaseContext {
     pub(in crate::lease) queue: Arc<CommandQueue>,
     pub(in crate::lease) queued_cancels: QueuedCancels,
     pub(in crate::lease) grant_polls: GrantPolls,
+    pub(in crate::lease) refusal: Refusal,
     /// Only for an agent or client of a test cluster.
     pub(in crate::lease) watchdogs: OnceLock<Arc<Watchdogs>>,
 }
@@ -39,6 +41,7 @@ impl LeaseContext {
             queue,
             queued_cancels: QueuedCancels::default(),
             grant_polls: GrantPolls::default(),
+            refusal: Refusal::default(),
             watchdogs: OnceLock::new(),
         })
     }

@@ -115,7 +115,7 @@ pub(super) struct QueuePosition<'a> {
 impl QueuePosition<'_> {
     fn report(&mut self) {
         if let Some(on_wait) = self.on_wait {
-            on_wait(self.position);
+            runtime::lock(on_wait)(self.position);
         }
     }
 

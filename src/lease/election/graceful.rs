@@ -1,26 +1,20 @@
 //! [`Election::lead_gracefully`]: a leadership that ends only after its work.
-//!
-//! No future can stop a thread, or see its end. So the work owns the leadership in an `Arc`, and it has ended when all clones are
-//! dropped.
 
-use std::{convert::Infallible, future::Future, pin::pin, sync::Arc, time::Duration};
+use std::{convert::Infallible, future::Future, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 
 use super::{Election, Leadership};
 use crate::{
     error::AcquireError,
-    runtime::{self, Either},
-    types::limits::TTL_MAX,
+    lease::terms::{self, Ended, Terms},
 };
 
-/// How often to look whether the work has dropped its clones.
-const LOOK_INTERVAL: Duration = Duration::from_millis(10);
-
-/// What the work of [`Election::lead_gracefully`] returns: `()`, or a `Result` of that. As with [`Termination`](std::process::Termination),
+/// What the work of a [singleton](crate::leases::LeaseRequest::singleton) or of [`Election::lead_gracefully`] returns:
+/// `()`, or a `Result` of that. As with [`Termination`](std::process::Termination),
 /// results can be nested, so the error of a spawned task counts, too. Implement it to return a value of your own type.
 #[diagnostic::on_unimplemented(
-    message = "`lead_gracefully` can't tell whether `{Self}` is an error",
+    message = "leasehold can't tell whether `{Self}` is an error",
     note = "let the work return `()` or `Result<(), E>`, or implement `leasehold::elections::WorkResult` for a type of your own"
 )]
 pub trait WorkResult {
@@ -106,25 +100,20 @@ impl Election {
         F: FnMut(Arc<Leadership>) -> Fut,
         Fut: Future<Output: WorkResult>,
     {
-        let proposal = proposal.into();
-        let request = || self.candidacy().metadata(proposal.clone()).grace_period(grace_period);
+        let request = self.candidacy().metadata(proposal).grace_period(grace_period);
+        let mut terms = Terms::default();
         loop {
-            let leadership = Arc::new(self.campaign_patiently(request).await?);
-            let _recall_on_drop = leadership.recall.clone().drop_guard();
-            let Ended { output, has_led, has_yielded } =
-                run(&leadership, grace_period, work(leadership.clone())).await;
+            let leadership = Leadership::from(terms.next(&request).await?);
+            let Ended { output, was_valid, has_yielded, loss } =
+                terms::serve(leadership, Leadership::lease, grace_period, &mut work).await;
+
             let is_stopping = self.cluster.context.renewer.is_recalling();
-            let loss = leadership.lease.check().err();
-            match Arc::try_unwrap(leadership) {
-                Ok(leadership) => self.resign(leadership).await,
-                Err(in_use) => in_use.lease.leave_to_expire(),
-            }
             match (output, loss) {
                 (Some(output), _) if output.is_error() => return Ok(output),
-                (Some(_), _) if has_led && has_yielded && !is_stopping => {
+                (Some(_), _) if was_valid && has_yielded && !is_stopping => {
                     tracing::debug!(name = %self.name, "the leader has yielded; campaigning again");
                 }
-                (Some(output), _) if has_led => return Ok(output),
+                (Some(output), _) if was_valid => return Ok(output),
                 (_, Some(lost)) if is_stopping => {
                     return Err(AcquireError::Stopped { detail: lost.to_string().into() });
                 }
@@ -137,67 +126,4 @@ impl Election {
             }
         }
     }
-}
-
-/// How the work of one leadership has ended.
-struct Ended<Output> {
-    /// `None` if the work was dropped after its grace period.
-    output: Option<Output>,
-    /// Whether the work has returned as the leader.
-    has_led: bool,
-    /// Whether a waiter had recalled the leadership when the work returned.
-    has_yielded: bool,
-}
-
-/// Runs the work, and waits for its end or for that of the grace period.
-async fn run<Fut: Future>(
-    leadership: &Arc<Leadership>,
-    grace_period: Duration,
-    work: Fut,
-) -> Ended<Fut::Output> {
-    let lease = &leadership.lease;
-    let mut work = Box::pin(work);
-    let mut grace = pin!(async {
-        // A stop counts the grace period itself, and ends the lease after it.
-        let lost_in_stop = async {
-            lease.lost().await;
-            lease.context.renewer.wait_for_recall().await;
-        };
-        runtime::select2(runtime::sleep(grace_period.min(TTL_MAX)), lost_in_stop).await;
-    });
-
-    let output = match runtime::select2(work.as_mut(), runtime::interruption(lease.lost())).await {
-        Either::First(output) => output,
-
-        // Only the program may disarm a watchdog, so only the kill cuts this work short.
-        Either::Second(_) if lease.has_watchdog() => work.as_mut().await,
-
-        Either::Second(_) => match runtime::select2(work.as_mut(), grace.as_mut()).await {
-            Either::First(output) => output,
-            Either::Second(()) => {
-                // The work is dropped before its end, so it may have left threads behind.
-                lease.leave_to_expire();
-                return Ended { output: None, has_led: false, has_yielded: false };
-            }
-        },
-    };
-    let has_led = lease.check().is_ok();
-    let has_yielded = lease.is_yielding();
-    drop(work);
-
-    leadership.recall.cancel();
-    let clones_dropped = async {
-        while Arc::strong_count(leadership) > 1 {
-            runtime::sleep(LOOK_INTERVAL).await;
-        }
-    };
-    let time_is_over = async {
-        // A yield starts no grace period. A stop counts its own, and ends the lease after it.
-        if has_yielded {
-            lease.lost().await;
-        }
-        grace.await;
-    };
-    runtime::select2(clones_dropped, time_is_over).await;
-    Ended { output: Some(output), has_led, has_yielded }
 }

@@ -13,13 +13,14 @@ use super::{
 };
 use crate::{
     error::AcquireError,
-    lease::{ClusterHandle, Lease},
+    lease::{
+        ClusterHandle, Lease,
+        terms::{RETRY_PAUSE, Terms},
+    },
     runtime::{self, watch},
     types::{AgentName, Mode},
 };
 
-/// The pause after an acquire has failed for a reason that may pass.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// How often a lease is asked for again after a refusal. A quota may be used up only while a presence is replaced.
 const REFUSALS_MAX: usize = 5;
 
@@ -33,6 +34,9 @@ pub(super) struct WorkerContext {
     pub(super) ttl: Duration,
     pub(super) program: Option<AgentName>,
     pub(super) grace_period: Duration,
+    pub(super) ends_with_process: bool,
+    /// Whether a stop of the agent or client waits for the work on its shards.
+    pub(super) delays_stop: bool,
     pub(super) state: watch::Sender<WorkerState>,
     /// What its presence should say.
     pub(super) report: watch::Sender<FailureReport>,
@@ -81,38 +85,31 @@ impl WorkerContext {
     pub(super) async fn acquire(&self, name: GroupName, metadata: &str) -> Result<Lease, ShardError> {
         let mode = if name == GroupName::Presence { Mode::Shared } else { Mode::Exclusive };
         let name = self.group.lease_name(name);
-        loop {
-            // Otherwise a program that hangs would get its share again after each loss.
-            self.cluster.context.renewer.wait_for_host().await;
-            let mut request =
-                self.cluster.lease(&name).mode(mode).ttl(self.ttl).metadata(metadata.to_owned());
-            if let Some(program) = &self.program {
-                request = request.program(program.as_str());
-            }
-            if mode == Mode::Shared {
-                let name = name.clone();
-                request = request.on_wait(move |position| {
-                    runtime::log_limited!(
-                        warn,
-                        name,
-                        position,
-                        "a worker can't join, because another lease or waiter covers this name"
-                    );
-                });
-            }
-            match request.acquire().await {
-                Ok(lease) => return Ok(lease),
-                Err(AcquireError::Stopped { detail }) => {
-                    return Err(ShardError::Stopped { detail: detail.text });
-                }
-                Err(AcquireError::Refused { detail, .. }) => return Err(self.refusal(detail)),
-                Err(error) if !error.is_retryable() => return Err(self.refusal(error.to_string())),
-                Err(error) => {
-                    runtime::log_limited!(warn, name, %error, "a worker could not acquire a lease; trying again")
-                }
-            }
-            runtime::sleep(RETRY_PAUSE).await;
+        let mut request = self.cluster.lease(&name).mode(mode).ttl(self.ttl).metadata(metadata.to_owned());
+        if let Some(program) = &self.program {
+            request = request.program(program.as_str());
         }
+        if self.ends_with_process {
+            request = request.ends_with_process();
+        }
+        if mode == Mode::Shared {
+            request = request.on_wait(move |position| {
+                runtime::log_limited!(
+                    warn,
+                    name,
+                    position,
+                    "a worker can't join, because another lease or waiter covers this name"
+                );
+            });
+        } else if self.delays_stop {
+            request = request.grace_period(self.grace_period);
+        }
+
+        Terms::default().next(&request).await.map_err(|error| match error {
+            AcquireError::Stopped { detail } => ShardError::Stopped { detail: detail.text },
+            AcquireError::Refused { detail, .. } => self.refusal(detail),
+            error => self.refusal(error.to_string()),
+        })
     }
 
     pub(super) fn refusal(&self, detail: String) -> ShardError {

@@ -1,11 +1,11 @@
 //! [`ShardRequest`]: the options of a worker, and their validation.
 
-use std::{sync::Arc, time::Duration};
+use std::{fmt::Debug, sync::Arc, time::Duration};
 
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    ShardError, ShardWorker, WorkerInfo,
+    Shard, ShardError, ShardWorker, WorkerInfo,
     context::{WorkerContext, WorkerState},
     group::Group,
     inbox::Inbox,
@@ -13,16 +13,13 @@ use super::{
     status::FailureReport,
 };
 use crate::{
-    lease::ClusterHandle,
+    lease::{ClusterHandle, WorkResult, terms::GRACE_PERIOD},
     runtime::{self, watch},
     types::{
         AgentName,
         limits::{ADDRESS_BYTES_MAX, TTL_MAX},
     },
 };
-
-/// The default of [`ShardRequest::grace_period`].
-const GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 impl ClusterHandle {
     /// A request to join the workers of a group, which divide `count` shards evenly among themselves. Each shard is a lease. See
@@ -63,6 +60,7 @@ impl ClusterHandle {
             grace_period: GRACE_PERIOD,
             address: None,
             program: None,
+            ends_with_process: false,
         }
     }
 }
@@ -75,8 +73,9 @@ impl ClusterHandle {
 /// | [`grace_period`](Self::grace_period) | 10 s | how long the worker may take to give a shard back |
 /// | [`address`](Self::address) | none | where the other workers can reach this one |
 /// | [`program`](Self::program) | the agent or client | which requests may pass a set that waits for this worker |
+/// | [`ends_with_process`](Self::ends_with_process) | after the ttl | moves the shards as soon as this process has ended |
 #[derive(Debug)]
-#[must_use = "call join() to become a worker"]
+#[must_use = "call start() or join() to become a worker"]
 pub struct ShardRequest {
     cluster: ClusterHandle,
     group: Result<Group, ShardError>,
@@ -84,6 +83,7 @@ pub struct ShardRequest {
     grace_period: Duration,
     address: Option<String>,
     program: Option<String>,
+    ends_with_process: bool,
 }
 
 impl ShardRequest {
@@ -116,7 +116,30 @@ impl ShardRequest {
         self
     }
 
-    /// Joins the group. Waits without a limit for the cluster, and for leases and waiters on a subtree above the group's names. It
+    /// Lets all leases of this worker [end with its process](crate::leases::LeaseRequest::ends_with_process), with the same hazards.
+    pub fn ends_with_process(mut self) -> Self {
+        self.ends_with_process = true;
+        self
+    }
+
+    /// Joins the group in the background, and runs `work` for each shard that this worker gets, in a task of its own on the present
+    /// runtime. Returns at once. The worker runs until [`leave`](ShardWorker::leave) or a stop, also if the result is dropped.
+    ///
+    /// The work ends when its shard is [recalled](Shard::recalled), which a stop of the agent or client also does. The shard is released
+    /// when the work and all clones of the `Arc` have ended. An [error](WorkResult) or a panic is logged, and counts as a failure of
+    /// the shard. A refusal by the cluster ends the worker, and [`wait`](crate::Client::wait).
+    ///
+    /// # Errors
+    /// [`ShardError`] if an option is invalid, or outside of a runtime of tokio.
+    pub fn start<F, Fut>(self, work: F) -> Result<Arc<ShardWorker>, ShardError>
+    where
+        F: Fn(Arc<Shard>) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output: WorkResult + Debug> + Send,
+    {
+        ShardWorker::start(Arc::new(WorkerContext { delays_stop: true, ..self.validate()? }), work)
+    }
+
+    /// Joins the group, for a program that takes each shard from [`ShardWorker::next`]. Waits without a limit for the cluster, and for leases and waiters on a subtree above the group's names. It
     /// doesn't wait for any shard.
     ///
     /// Cancel-safe: after dropping the future, the worker leaves in the background.
@@ -128,7 +151,7 @@ impl ShardRequest {
     }
 
     fn validate(self) -> Result<WorkerContext, ShardError> {
-        let Self { cluster, group, ttl, grace_period, address, program } = self;
+        let Self { cluster, group, ttl, grace_period, address, program, ends_with_process } = self;
         let (group, timing) = (group?, cluster.timing());
         let ttl = ttl.unwrap_or(timing.ttl);
         timing.check_ttl(ttl)?;
@@ -150,6 +173,8 @@ impl ShardRequest {
             ttl,
             program: program.map(AgentName::new).transpose()?,
             grace_period,
+            ends_with_process,
+            delays_stop: false,
             state: watch::Sender::new(WorkerState::default()),
             report: watch::Sender::new(FailureReport::default()),
             inbox: Inbox::new(),

@@ -1,6 +1,10 @@
 //! [`Shard`]: a lease that its worker may be asked to give back.
 
-use std::{fmt, sync::Arc, thread};
+use std::{
+    fmt,
+    sync::{Arc, OnceLock},
+    thread,
+};
 
 use futures_util::FutureExt as _;
 use tokio_util::sync::CancellationToken;
@@ -48,11 +52,19 @@ pub struct Shard {
     index: u32,
     lease: Arc<Lease>,
     recall: CancellationToken,
+    /// The exit code for its drop, once the work of [`start`](crate::shards::ShardRequest::start) has returned.
+    exit_code: OnceLock<i32>,
 }
 
 impl Shard {
     pub(super) fn new(index: u32, lease: Arc<Lease>, recall: CancellationToken) -> Self {
-        Self { index, lease, recall }
+        Self { index, lease, recall, exit_code: OnceLock::new() }
+    }
+
+    /// Asks the threads and tasks of the work to end. The last of them releases the shard.
+    pub(super) fn end_work(&self, has_failed: bool) {
+        self.exit_code.get_or_init(|| has_failed.into());
+        self.lease.recall();
     }
 
     /// The index of the shard, from 0.
@@ -71,12 +83,12 @@ impl Shard {
     /// Whether to stop working on the shard: the worker is asked to give it back, or the lease has ended. Never false again.
     #[must_use]
     pub fn is_recalled(&self) -> bool {
-        self.recall.is_cancelled() || self.lease.check().is_err()
+        self.recall.is_cancelled() || self.lease.is_recalled()
     }
 
     /// Resolves when [`is_recalled`](Self::is_recalled) becomes true. Cancel-safe; any number of tasks may wait.
     pub async fn recalled(&self) {
-        runtime::select2(self.recall.cancelled(), self.lease.lost()).await;
+        runtime::select2(self.recall.cancelled(), self.lease.recalled()).await;
     }
 
     /// Gives the shard back, and waits until that is committed. The lease ends at the first poll. Cancel-safe: after dropping the
@@ -91,9 +103,15 @@ impl Shard {
 
 impl Drop for Shard {
     fn drop(&mut self) {
-        let exit_code = if thread::panicking() { PANICKED } else { DROPPED };
+        let exit_code = match self.exit_code.get() {
+            Some(exit_code) => *exit_code,
+            None if self.is_recalled() => 0,
+            None if thread::panicking() => PANICKED,
+            None => DROPPED,
+        };
+
         // The first poll ends the lease, and begins the release in the background.
-        drop(self.lease.release_with(if self.is_recalled() { 0 } else { exit_code }).now_or_never());
+        drop(self.lease.release_with(exit_code).now_or_never());
     }
 }
 

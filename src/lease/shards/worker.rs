@@ -4,7 +4,11 @@ use std::{fmt, sync::Arc};
 
 use super::{Shard, ShardError, WorkerInfo, context::WorkerContext, task};
 use crate::{
-    runtime::{self, BoxFuture, Either},
+    lease::{
+        WorkResult,
+        singleton::{NO_RUNTIME, run_and_log},
+    },
+    runtime::{self, BoxFuture, Either, Spawner},
     types::Name,
 };
 
@@ -21,21 +25,15 @@ use crate::{
 /// # let network = leasehold::settings::InProcessNetwork::new(1);
 /// # let agent = leasehold::Agent::builder("agent-a").listen("127.0.0.1:7101").founders(["127.0.0.1:7101"])
 /// #     .network(&network).start().await?;
-/// let worker = agent.shards("orders", 4).join().await?;
-/// for _ in 0..4 {
-///     let shard = worker.next().await?.expect("the only worker gets all shards");
-///     tokio::spawn(async move {
-///         // Work with `shard.index()` and `shard.lease()`, until:
-///         shard.recalled().await;
-///         shard.release().await
-///     });
-/// }
+/// let worker = agent.shards("orders", 4).start(async |shard| {
+///     // Work with `shard.index()` and `shard.lease()`, until:
+///     shard.recalled().await;
+/// })?;
+/// # while worker.owner_of("customer-42").is_none() { tokio::time::sleep(std::time::Duration::from_millis(5)).await; }
 /// assert_eq!(worker.owner_of("customer-42").map(|owner| owner.id), Some(worker.id()));
 /// worker.leave().await;
 /// # agent.shutdown().await; Ok(()) }
 /// ```
-///
-/// Each shard needs its own task or thread. In a smaller pool, the queued shards are held, but never begun.
 ///
 /// # How shards move
 ///
@@ -55,7 +53,7 @@ use crate::{
 /// | the program fails at a shard | the worker retries it, and then another worker gets it: see [`Shard`] |
 /// | a request for a subtree above the group waits | it waits until all workers have left, and new workers wait behind it with a warning |
 /// | a shard waits 15 s for a call of `next` | the worker leaves the group and logs a warning; it joins again at the next call |
-/// | the agent or client stops before [`leave`](Self::leave) | the shards are lost at once; those that aren't dropped within 1 s expire |
+/// | the agent or client stops before [`leave`](Self::leave) | after `start`, the stop recalls the shards, and waits; after `join`, they are lost at once, and those that aren't dropped within 1 s expire |
 /// | a new cluster replaces the old cluster | all shards are lost, and the workers join the new cluster |
 /// | a quota or a permission refuses a request | `join` or `next` fails, and the worker leaves the group |
 #[must_use = "dropping a worker makes it leave its group"]
@@ -79,6 +77,38 @@ impl ShardWorker {
             }
             Ok(worker)
         })
+    }
+
+    /// See [`ShardRequest::start`](super::ShardRequest::start).
+    pub(super) fn start<F, Fut>(context: Arc<WorkerContext>, work: F) -> Result<Arc<Self>, ShardError>
+    where
+        F: Fn(Arc<Shard>) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output: WorkResult + fmt::Debug> + Send,
+    {
+        let spawner = Spawner::try_current().ok_or_else(|| context.refusal(NO_RUNTIME.to_owned()))?;
+        task::spawn(&context);
+        let (worker, work) = (Arc::new(Self { context }), Arc::new(work));
+
+        let begin = move |shard: Shard| {
+            let (shard, work) = (Arc::new(shard), work.clone());
+            Spawner::current().spawn(async move {
+                let result = run_and_log(shard.lease().name(), || work(shard.clone())).await;
+                shard.end_work(result.is_err());
+            });
+        };
+        spawner.spawn(worker.clone().hand_out(begin));
+        Ok(worker)
+    }
+
+    async fn hand_out(self: Arc<Self>, begin: impl Fn(Shard)) {
+        let leases = &self.context.cluster.context;
+        loop {
+            match runtime::select2(leases.renewer.wait_for_recall(), self.next()).await {
+                Either::First(()) | Either::Second(Ok(None)) => return self.leave().await,
+                Either::Second(Ok(Some(shard))) => begin(shard),
+                Either::Second(Err(error)) => return leases.give_up(self.group(), error.into()),
+            }
+        }
     }
 
     /// Waits for the next shard that this worker owns. `None` after [`leave`](Self::leave).

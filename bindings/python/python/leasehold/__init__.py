@@ -46,7 +46,8 @@ PYTEST_DONT_REWRITE keeps pytest from warning if this package was imported befor
 from . import _native
 from ._agent import Agent
 from ._client import Client, aconnect, ainit, alocal, aper_host, connect, init, local, per_host
-from ._cluster import Cluster, Election, Tls
+from ._cluster import Cluster, Tls
+from ._election import Election
 from ._errors import (
     AlreadyFailed,
     AlreadyFormed,

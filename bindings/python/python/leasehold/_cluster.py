@@ -5,10 +5,10 @@ from __future__ import annotations
 import logging
 import operator
 import os
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, NoReturn, TypedDict, overload
+from typing import TYPE_CHECKING, Any, NoReturn, overload
 
 from . import _held_leases, _native
 from ._arguments import (
@@ -20,65 +20,30 @@ from ._arguments import (
     timeout_seconds,
     working_directory,
 )
+from ._background import Background, check_work
 from ._coroutines import begins_even_if_cancelled
+from ._election import Election
 from ._events import result, wait
 from ._events import start as start_events
-from ._guesses import question
+from ._guesses import refuse_blocking_loop
+from ._lease import Lease
 from ._lock import Lock
 from ._names import Names, checked_name_type, examine_name
 from ._owners import Owner
 from ._pickling import explain_refusals
 from ._processes import close_at_exit
-from ._reports import Holder, Leader, Member, NameReport, Waiter
-from ._shards import ShardWorker, checked_count
-from ._watch import Observer, Watch
+from ._reports import Holder, Member, NameReport, Waiter
+from ._shards import Shard, ShardWorker, checked_count
+from ._watch import Watch
 from ._yielding import YieldTo, yield_options
 
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
 
     from ._lock import _BlockingLock
+    from ._lock_options import _BlockingOptions, _LockOptions
 
 explain_refusals()
-
-
-class _CampaignOptions(TypedDict, total=False):
-    """The keyword arguments of `Election.campaign` that can't make an acquire return `None`."""
-
-    ttl: Duration | None
-    watchdog: bool
-    ends_with_process: bool
-    yield_to: YieldTo
-    yield_after: Duration
-
-
-class _LeaseOptions(_CampaignOptions, total=False):
-    """Those of `Cluster.lock`."""
-
-    metadata: str | bytes
-    shared: bool
-    permits: int | None
-    lock_delay: Duration
-    renew: bool
-    retry_failed: bool
-    accept_repeats: bool
-    program: str | None
-
-
-class _LockOptions(_LeaseOptions, total=False):
-    """The keyword arguments of `Cluster.lock`."""
-
-    blocking: bool
-    blocking_timeout: Duration | None
-    once_per: Duration | None
-
-
-class _BlockingOptions(_LeaseOptions, total=False):
-    """Those of a lock that waits until it has a lease."""
-
-    blocking: Literal[True]
-    blocking_timeout: None
-    once_per: None
 
 
 @dataclass(frozen=True)
@@ -129,6 +94,7 @@ class Cluster:
 
     def __init__(self, handle: _native.Handle) -> None:
         self._handle = handle
+        self._background = Background(handle)
         start_events()
         close_at_exit()
 
@@ -267,43 +233,74 @@ class Cluster:
         checked = Names.of(names, is_any=True)
         return self.lock(checked.first, **options)._with_names(checked)
 
+    def singleton(self, name: str, work: Callable[[Lease], object], **options: Unpack[_LockOptions]) -> None:
+        """Runs `work(lease)` in the background whenever this process holds the name. Returns at once.
+
+        Start it in every replica, and one of them works at a time. The work ends when `lease.recalled` is set. A
+        function gets a thread. An `async def` gets a task of the running event loop, or else a thread with a loop of
+        its own; it is cancelled if its lease is lost. The options are those of `lock`.
+
+        After a loss, a return or an exception, the loop releases the lease, and queues again. It logs an exception,
+        and then pauses for 1 to 30 seconds, so that another replica takes over. A close recalls the work, and waits 10
+        seconds for it. If the cluster refuses the request for good, the loop logs that and ends, and `wait` raises it.
+        """
+        check_work(work)
+        self._background.start_singleton(self.lock(name, **options), work)
+
     def shards(
         self,
         group: str,
         count: int,
+        work: Callable[[Shard], object] | None = None,
         *,
         ttl: Duration | None = None,
         grace_period: Duration | None = None,
         address: str | None = None,
         join_within: Duration | None = None,
+        ends_with_process: bool = False,
     ) -> ShardWorker:
         """Joins the group as a worker. The workers divide its `count` shards evenly, and no shard has two owners.
 
+        - `work`: runs in the background for each shard, as that of a `singleton` does, until `shard.recalled` is set.
+          An exception is logged, and counts as a failure of the shard.
         - `ttl`: after how many seconds the shards of a dead worker move. The default is that of the cluster.
         - `grace_period`: how many seconds the worker has to release a recalled shard, 10 by default. Then it is lost.
         - `address`: text that the others get from `owner_of`, to send requests to this worker.
         - `join_within`: raises `Unavailable` if the cluster doesn't answer for so many seconds. By default, it waits.
+        - `ends_with_process`: the shards move as soon as this process has ended. `lock` has the hazards.
 
-        Raises `Rejected` if the other workers have another `count`. `ShardWorker` has an example.
+        Raises `Rejected` if the other workers have another `count`.
         """
-        options = _join_options(ttl, grace_period, address, join_within)
-        examine_name(group)
-        return ShardWorker(self._handle, wait(self._handle.shards(group, checked_count(count), options)))
+        options = _join_options(ttl, grace_period, address, join_within, ends_with_process)
+        return self._worker(wait(self._join(group, count, work, options)), work)
 
     async def ashards(
         self,
         group: str,
         count: int,
+        work: Callable[[Shard], object] | None = None,
         *,
         ttl: Duration | None = None,
         grace_period: Duration | None = None,
         address: str | None = None,
         join_within: Duration | None = None,
+        ends_with_process: bool = False,
     ) -> ShardWorker:
         """`shards` for asyncio."""
-        options = _join_options(ttl, grace_period, address, join_within)
+        options = _join_options(ttl, grace_period, address, join_within, ends_with_process)
+        return self._worker(await result(self._join(group, count, work, options)), work)
+
+    def _join(self, group: str, count: int, work: object, options: dict[str, Any]) -> _native.Call[_native.ShardWorker]:
         examine_name(group)
-        return ShardWorker(self._handle, await result(self._handle.shards(group, checked_count(count), options)))
+        if work is not None:
+            check_work(work)
+        return self._handle.shards(group, checked_count(count), options)
+
+    def _worker(self, native: _native.ShardWorker, work: Callable[[Shard], object] | None) -> ShardWorker:
+        worker = ShardWorker(self._handle, native)
+        if work is not None:
+            self._background.start_shards(worker, work)
+        return worker
 
     def election(self, name: str) -> Election:
         """The leader election with this name."""
@@ -426,12 +423,35 @@ class Cluster:
         """`remove_member` for asyncio."""
         await result(self._handle.remove_member(member.node if isinstance(member, Member) else member))
 
+    def wait(self) -> None:
+        """Waits for SIGTERM or Ctrl-C, and then closes. It ends a program whose work runs in singletons or shards.
+
+        Only this call handles those signals, and only in the main thread. It also returns after a close. It raises the
+        refusal that has ended a singleton or a shard worker, and `Rejected` if the agent has stopped itself.
+        """
+        refuse_blocking_loop("`wait()`", "`await cluster.wait_async()`")
+        try:
+            with self._background.waiting() as end:
+                wait(end)
+        finally:
+            self.close()
+
+    async def wait_async(self) -> None:
+        """`wait` for asyncio."""
+        try:
+            with self._background.waiting() as end:
+                await result(end)
+        finally:
+            await self.aclose()
+
     def close(self) -> None:
         """Ends all leases of this agent or client, and stops it. An agent with `discover` also hands its vote over.
 
         `with` does the same. So does the exit of the process, also while its agent joins, and after an exception or
         Ctrl-C. That takes at most 15 seconds. If a disk hangs, the log says so, and the data directory stays locked
         until the write or the process has ended.
+
+        It first recalls the work of singletons and shards, and waits up to 10 seconds for that.
 
         A close releases nothing, because work may still run. `check` fails and `lost` is set, and then:
 
@@ -449,13 +469,18 @@ class Cluster:
         by then, so a lease raises `LeaseLost`, and an acquire raises `Rejected`. A new client works, but a call that
         waits for 15 seconds raises `Unavailable`.
         """
+        self._background.stop()
         wait(self._handle.close(Owner.current().ids(blocks_thread=True)))
         _held_leases.forget_ended()
 
     @begins_even_if_cancelled
     async def aclose(self) -> None:
         """`close` for asyncio."""
-        await result(self._handle.close(Owner.current().ids()))
+        try:
+            await self._background.astop()
+        finally:
+            stop = self._handle.close(Owner.current().ids())
+        await result(stop)
         _held_leases.forget_ended()
 
     def __enter__(self) -> Self:
@@ -501,7 +526,11 @@ def _checked_token(token: int) -> int:
 
 
 def _join_options(
-    ttl: Duration | None, grace_period: Duration | None, address: str | None, join_within: Duration | None
+    ttl: Duration | None,
+    grace_period: Duration | None,
+    address: str | None,
+    join_within: Duration | None,
+    ends_with_process: bool,
 ) -> dict[str, Any]:
     return {
         "ttl": seconds(ttl),
@@ -509,6 +538,7 @@ def _join_options(
         "address": address,
         "program": _program_of_run(),
         "join_within": timeout_seconds(join_within),
+        "ends_with_process": ends_with_process,
     }
 
 
@@ -524,77 +554,3 @@ def checked_cluster_name(name: str) -> str:
 def warn_of_unknown_variables() -> None:
     for warning in _native.unknown_variables():
         logging.getLogger("leasehold").warning("%s", warning)
-
-
-class Election:
-    """A leader election: at most one of the candidates leads at a time. Made by `Client.election` and
-    `Agent.election`."""
-
-    def __init__(self, cluster: Cluster, name: str) -> None:
-        self._cluster = cluster
-        self._name = name
-
-    @property
-    def name(self) -> str:
-        """The name of the election, and of the lease of its leader."""
-        return self._name
-
-    @overload
-    def campaign(
-        self, proposal: str | bytes = b"", *, blocking_timeout: None = None, **options: Unpack[_CampaignOptions]
-    ) -> _BlockingLock: ...
-    @overload
-    def campaign(
-        self,
-        proposal: str | bytes = b"",
-        *,
-        blocking_timeout: Duration | None = None,
-        **options: Unpack[_CampaignOptions],
-    ) -> Lock: ...
-    def campaign(
-        self,
-        proposal: str | bytes = b"",
-        *,
-        blocking_timeout: Duration | None = None,
-        ttl: Duration | None = None,
-        watchdog: bool = False,
-        ends_with_process: bool = False,
-        yield_to: YieldTo = False,
-        yield_after: Duration = 1.0,
-        **unknown: NoReturn,
-    ) -> Lock:
-        """A lock whose holder is the leader. Others see the proposal, such as an address.
-
-        `with election.campaign("10.0.0.7:8080") as leadership:` waits until this process leads. The call alone doesn't
-        wait: a campaign that is never used gets a warning. The options are those of `lock`.
-        """
-        refuse_keywords("campaign", unknown)
-        lock = self._cluster.lock(
-            self._name,
-            metadata=proposal,
-            blocking_timeout=blocking_timeout,
-            ttl=ttl,
-            watchdog=watchdog,
-            ends_with_process=ends_with_process,
-            yield_to=yield_to,
-            yield_after=yield_after,
-        )
-        return lock._as_campaign()
-
-    @question
-    def leader(self) -> Leader | None:
-        """The leader, or `None`. The cluster confirms that the answer is up to date."""
-        return _leader(self._cluster.holder(self._name))
-
-    async def aleader(self) -> Leader | None:
-        """`leader` for asyncio."""
-        return _leader(await self._cluster.aholder(self._name))
-
-    def observe(self) -> Observer:
-        """The leader now, then each new one."""
-        handle = self._cluster._handle
-        return Observer(handle, handle.observe(self._name))
-
-
-def _leader(holder: Holder | None) -> Leader | None:
-    return None if holder is None else Leader(holder.agent, holder.token, holder.metadata)

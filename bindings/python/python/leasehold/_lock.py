@@ -99,6 +99,7 @@ class Lock:
         self._mode = Mode(options["shared"], options["permits"])
         self._blocks = Blocks()
         self._waiting: set[_native.Call[_native.Lease]] = set()
+        self._terms: _native.Terms | None = None
         self._note_use = _unused_locks.watch(self, names.first, is_campaign=is_campaign)
 
     @property
@@ -115,6 +116,12 @@ class Lock:
         return Lock(
             self._handle, self._names, self._blocking, self._blocking_timeout, self._options, is_campaign=True
         )
+
+    def _as_singleton(self) -> _native.Terms:
+        """From now on, each acquire first pauses as these terms say, and is repeated until it fails for good."""
+        self._note_use()
+        self._terms = self._handle.terms(self._names, self._options)
+        return self._terms
 
     def acquire(
         self, blocking: bool | None = None, blocking_timeout: Duration | None = None, **unknown: NoReturn
@@ -306,7 +313,7 @@ class _Attempt:
                 f"blocking_timeout is {timeout} seconds; give 0 not to wait, or math.inf for no limit"
             )
         own = self._owner.leases_in_the_way(lock._names, lock._mode, blocks_thread=blocks_thread and blocking)
-        self._call = lock._handle.acquire(lock._names, blocking, timeout, lock._options, own)
+        self._call = lock._handle.acquire(lock._names, blocking, timeout, lock._options, own, lock._terms)
         lock._waiting.add(self._call)
         return self._call
 

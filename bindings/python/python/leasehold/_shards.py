@@ -61,23 +61,14 @@ class Shard(Lease):
 class ShardWorker(_Stream[Shard]):
     """A member of a shard group. Made by `shards` and `ashards`.
 
-    It is an iterator and an asynchronous iterator over the shards that it receives. Keep iterating, and give each shard
-    to a thread or a task: a worker that doesn't take a shard for 15 seconds steps out of the group until it asks again.
+    With `work`, it runs by itself, and you need it only for `owner_of`, or to leave the group before a close.
 
-    The iteration ends after `close`. It raises `Rejected` if the worker can't stay, as when its client is closed.
+    Without `work`, it is an iterator and an asynchronous iterator over the shards that it receives. The iteration ends
+    after `close`. It raises `Rejected` if the worker can't stay, as when its client is closed. Then you must do what
+    `work` does for you:
 
-        def consume(shard):
-            with shard:  # gives the shard back at the end
-                while not shard.recalled.wait(0.1):  # another worker should have it, or its lease is lost
-                    process(shard.index, token=shard.token)
-
-        with client.shards("orders", 16) as worker:  # leaves the group at the end
-            for shard in worker:
-                threading.Thread(target=consume, args=(shard,)).start()
-
-    In asyncio, use `async with await client.ashards(...)`, `async for`, `async with shard` and `await shard.recalled`.
-
-    - Each shard needs its own thread or task. In a smaller pool, the queued shards are held, but never begun.
+    - Keep iterating: a worker that doesn't take a shard for 15 seconds steps out of the group until it asks again.
+    - Give each shard its own thread or task, with `with shard:`. In a smaller pool, shards are held, but never begun.
     - Catch `LeaseLost` around the block of each shard. One shard can be revoked or lost while the other shards go on.
       In a `TaskGroup`, the exception would end all of them.
     - If you can't work on a shard, let an exception end its block. The shard then counts as failed.
@@ -134,6 +125,11 @@ class ShardWorker(_Stream[Shard]):
     def workers(self) -> list[Worker]:
         """All workers of the group, also those without shards, the oldest first. The answer is local."""
         return [Worker(**fields) for fields in self._worker.workers()]
+
+    def _stop_iterating(self) -> None:
+        """Leaves the group in the background."""
+        super().close()
+        self._worker.leave()
 
     def close(self) -> None:
         """Leaves the group, and ends the iteration. `with` does the same.

@@ -50,6 +50,11 @@ may take 1 s more, so a free lease is granted however short the wait is. With
 whether the lease is held. Exit code 75 means that others kept the lease; 69
 means that no agent answered, or that the cluster has no quorum.
 
+Loop: with --loop, `run` releases the lease when the command has ended or the
+lease is lost, and queues again. It pauses for 1 s first, and after failures in
+a row for up to 30 s, so that another host takes over. SIGTERM or Ctrl-C ends
+the command and the loop. So does a refusal, or a command that can't be started.
+
 Once per period: let cron start `leasehold run nightly --once-per 24h -- JOB` on
 every host. One of them runs the job. The others exit with code 0 and print
 nothing, except on a terminal. `leasehold holder nightly` shows the last run.
@@ -198,6 +203,11 @@ pub(crate) struct RunArgs {
     /// Fail at once if the lease is held
     #[arg(long, help_heading = SCHEDULE)]
     pub(crate) no_wait: bool,
+    /// Queue again whenever the command has ended
+    ///
+    /// For a command that must always run on one of the hosts
+    #[arg(long = "loop", conflicts_with_all = ["wait", "no_wait", "leave_running"], help_heading = SCHEDULE)]
+    pub(crate) repeats: bool,
     /// Run once per period, on one of the hosts
     ///
     /// For a job such as a nightly backup, which all hosts try to run

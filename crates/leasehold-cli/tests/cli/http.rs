@@ -129,7 +129,7 @@ fn status_for_systemd_follows_the_quorum() {
             Process::spawn(agent.args(NO_EARLIER_CLUSTER).arg("--data-dir").arg(dir.path().join(address)))
         });
         wait_for_message("STATUS=serving");
-        others.into_iter().for_each(|voter| _ = voter.kill());
+        others.into_iter().for_each(Process::kill);
         wait_for_message("STATUS=waiting for a majority of the agents");
     }
 }

@@ -69,6 +69,7 @@ mod released;
 mod replicas;
 mod revoke;
 mod run;
+mod run_loop;
 mod run_under_load;
 mod run_watchdog;
 mod second_cluster;

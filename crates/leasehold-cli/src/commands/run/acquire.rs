@@ -3,7 +3,7 @@
 use std::{convert::identity, future::pending, mem::DropGuard, sync::Arc, time::Duration};
 
 use leasehold::{
-    Client, Lease,
+    Client, Lease, Terms,
     diagnostics::{Diagnose as _, Diagnostic, find_other_total},
     errors::AcquireError,
     leases::{LeaseRequest, Mode, RunInfo},
@@ -87,6 +87,7 @@ pub(super) async fn acquire(
     nesting: &Nesting,
     args: &RunArgs,
     limit: TimeLimit,
+    terms: &mut Terms,
     reporter: &Reporter,
 ) -> Result<Lease, NotAcquired> {
     let queued = Arc::new(Notify::new());
@@ -98,7 +99,7 @@ pub(super) async fn acquire(
         None => request,
     };
     let request = request.on_wait(move |_| queued.notify_one());
-    let error = match select2(send(request, client, requested, args, reporter), deadlock).await {
+    let error = match select2(send(request, client, requested, args, terms, reporter), deadlock).await {
         Either::First(Ok(lease)) => return Ok(lease),
         Either::First(Err(AcquireError::AlreadyRan { run, .. })) => {
             let period = args.once_per.unwrap_or(run.period);
@@ -145,6 +146,7 @@ async fn send(
     client: &Client,
     requested: &RequestedNames,
     args: &RunArgs,
+    terms: &mut Terms,
     reporter: &Reporter,
 ) -> Result<Lease, AcquireError> {
     if args.no_wait {
@@ -163,7 +165,8 @@ async fn send(
         }
         report_queue(client, requested, reporter).await
     };
-    race(request.acquire(), identity).or(queue, never).or(outages, never).await
+    let acquire = async { if args.repeats { terms.next(&request).await } else { request.acquire().await } };
+    race(acquire, identity).or(queue, never).or(outages, never).await
 }
 
 /// The library's errors speak of one name. This adds the others.

@@ -73,16 +73,23 @@ use std::{
     time::Duration,
 };
 
-use leasehold::{Client, Lease, diagnostics::Diagnostic, errors::AcquireError, leases::Released};
+use leasehold::{
+    Client, Lease, TermEnd, Terms, diagnostics::Diagnostic, errors::AcquireError, leases::Released,
+};
 use rustix::process::{Signal, geteuid};
 
 use self::{
-    acquire::NotAcquired, exit::Exit, nesting::Nesting, reporter::Reporter, request::RequestedNames,
-    supervisor::Outcome, time_limit::TimeLimit,
+    acquire::NotAcquired,
+    exit::{ENDING_SIGNALS, Exit},
+    nesting::Nesting,
+    reporter::Reporter,
+    request::RequestedNames,
+    supervisor::Outcome,
+    time_limit::TimeLimit,
 };
 use crate::{
     args::{RunArgs, SignalTarget},
-    error::{CliError, LEASE_LOST, PERIOD_FAILED, describe_error},
+    error::{COMMAND_NOT_FOUND, CliError, LEASE_LOST, NOT_EXECUTABLE, PERIOD_FAILED, describe_error},
     runtime::{self, Either, select2},
     signals::Signals,
     standard_error,
@@ -144,32 +151,58 @@ async fn acquire_and_run(mut args: RunArgs, reporter: &Reporter) -> Result<Exit,
         Either::Second(signal) => return Ok(Exit::after_signal(signal)),
     };
     let nesting = Nesting::new(outer_program, &client);
-    let acquire = acquire::acquire(&client, &requested, &nesting, &args, limit, reporter);
-    let result = match select2(acquire, termination_signal(&mut signals, &args)).await {
-        Either::First(Ok(lease)) => {
-            limit.wait = None;
-            run_and_release(&client, lease, &nesting, &args, &mut signals, reporter).await
-        }
-        Either::First(Err(NotAcquired::AlreadyRan { run, skipped })) => {
-            reporter.already_ran(&run, skipped.as_deref());
-
-            // A supervisor that starts a failed job again must not see a success. Any other skip is no failure: cron
-            // would send a mail for each one.
-            if run.has_failed() {
-                let error = AcquireError::AlreadyRan { name: requested.first.clone(), run };
-                Err(CliError::with_exit_code(PERIOD_FAILED, error))
-            } else {
-                Ok(Exit::Code(0))
+    let mut terms = Terms::default();
+    let result = loop {
+        let acquire = acquire::acquire(&client, &requested, &nesting, &args, limit, &mut terms, reporter);
+        break match select2(acquire, termination_signal(&mut signals, &args)).await {
+            Either::First(Ok(lease)) => {
+                limit.wait = None;
+                let (result, is_final) =
+                    run_and_release(&client, lease, &nesting, &args, &mut signals, reporter).await;
+                if args.repeats && !is_final {
+                    end_term(result, &mut terms, reporter);
+                    continue;
+                }
+                result
             }
-        }
-        Either::First(Err(NotAcquired::Failed(error))) => Err(error),
-        Either::Second(signal) => Ok(Exit::after_signal(signal)),
+            Either::First(Err(NotAcquired::AlreadyRan { run, skipped })) => {
+                reporter.already_ran(&run, skipped.as_deref());
+
+                // A supervisor that starts a failed job again must not see a success. Any other skip is no failure: cron
+                // would send a mail for each one.
+                if run.has_failed() {
+                    let error = AcquireError::AlreadyRan { name: requested.first.clone(), run };
+                    Err(CliError::with_exit_code(PERIOD_FAILED, error))
+                } else {
+                    Ok(Exit::Code(0))
+                }
+            }
+            Either::First(Err(NotAcquired::Failed(error))) => Err(error),
+            Either::Second(signal) => Ok(Exit::after_signal(signal)),
+        };
     };
+
     // A second signal ends the program at once.
     match select2(limit.run(client.close()), termination_signal(&mut signals, &args)).await {
         Either::First(_) => result,
         Either::Second(signal) => result.map(|exit| interrupt(exit, signal)),
     }
+}
+
+/// Reports a command of `--loop` that has failed, and notes the pause before the next one.
+fn end_term(result: Result<Exit, CliError>, terms: &mut Terms, reporter: &Reporter) {
+    let failure = match result {
+        Ok(Exit::Code(0)) => {
+            terms.end(TermEnd::Returned);
+            return;
+        }
+        Ok(Exit::Code(LEASE_LOST)) => "the command was ended".to_owned(),
+        Ok(Exit::Code(code)) => format!("the command has failed with exit code {code}"),
+        Ok(Exit::Signal(_) | Exit::SignalForJob(_)) => "a signal has ended the command".to_owned(),
+        Err(error) => error.message().to_owned(),
+    };
+    let pause = terms.end(TermEnd::Failed);
+    reporter.note(&format!("{failure}; queuing again in {pause:?}"));
 }
 
 /// Ctrl-C also stops the calling script while `run` waits for the cluster after the command.
@@ -211,6 +244,7 @@ fn is_reload(signal: Signal, target: SignalTarget) -> bool {
     target == SignalTarget::Command && matches!(signal, Signal::HUP | Signal::USR1 | Signal::USR2)
 }
 
+/// Also returns whether a loop must end: after a signal, and if the command can't be started or killed.
 async fn run_and_release(
     client: &Client,
     lease: Lease,
@@ -218,7 +252,7 @@ async fn run_and_release(
     args: &RunArgs,
     signals: &mut Signals,
     reporter: &Reporter,
-) -> Result<Exit, CliError> {
+) -> (Result<Exit, CliError>, bool) {
     // The command may have started work that `run` can't end, such as a container. After a loss, that work gets the rest of the ttl.
     lease.expire_if_lost();
     reporter.acquired(client, &lease);
@@ -233,7 +267,7 @@ async fn run_and_release(
         }
         // Dropping the lease doesn't release it.
         let pids = supervisor::list(&survivors);
-        return Err(CliError::with_exit_code(
+        let error = CliError::with_exit_code(
             LEASE_LOST,
             format!(
                 "can't kill process {pids} of the command, so the lease on {:?} is not released, but \
@@ -241,13 +275,14 @@ async fn run_and_release(
                 lease.name(),
                 lease.ttl()
             ),
-        )
-        .help("end the process before that"));
+        );
+        return (Err(error.help("end the process before that")), true);
     }
     let is_lost = exit_code.as_ref().is_ok_and(|code| *code == LEASE_LOST);
     let name = lease.name().clone();
     let release_timeout = if is_lost { RELEASE_LOST_TIMEOUT } else { Duration::MAX };
     let result = exit_code.as_ref().map_or_else(CliError::exit_code, |code| *code);
+    let cannot_start = exit_code.is_err() && [NOT_EXECUTABLE, COMMAND_NOT_FOUND].contains(&result);
     let exit = exit_code.map(|code| Exit::after_command(code, signals, &typed));
     let release = runtime::timeout(release_timeout, lease.release_with_exit_code(result.into()));
     match select2(release, termination_signal(signals, args)).await {
@@ -256,7 +291,12 @@ async fn run_and_release(
             reporter.note(&describe_error(Diagnostic::of(format!("{name:?}")).because(error)))
         }
         Either::First(_) => {}
-        Either::Second(signal) => return exit.map(|exit| interrupt(exit, signal)),
+        Either::Second(signal) => return (exit.map(|exit| interrupt(exit, signal)), true),
     }
-    exit
+
+    // The command may have handled the signal, and exited with any code.
+    let asks_to_end = |signal| {
+        typed.contains(&signal) || signals.has_received(signal) && !is_reload(signal, args.forward_signals)
+    };
+    (exit, cannot_start || ENDING_SIGNALS.into_iter().any(asks_to_end))
 }

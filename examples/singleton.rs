@@ -6,7 +6,7 @@
 //! cargo run --example singleton
 //! ```
 //!
-//! It uses the cluster of this machine, which needs no set-up. With an `Agent`, call `shutdown` in place of `close`.
+//! It uses the cluster of this machine, which needs no set-up. An `Agent` has the same methods.
 
 #![allow(
     clippy::print_stdout,
@@ -15,16 +15,13 @@
     reason = "an example prints what it does, and runs in real time"
 )]
 
-use std::{error::Error, io, process, thread, time::Duration};
+use std::{error::Error, process, thread, time::Duration};
 
-use leasehold::{elections::Leadership, local::Local};
+use leasehold::{Lease, local::Local};
 use tracing_subscriber::{
     filter::{LevelFilter, Targets},
     prelude::*,
 };
-
-/// Longer than a job. After it, the lease is left to expire, and a job that goes on can overlap with the next leader.
-const GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
@@ -33,37 +30,16 @@ async fn main() -> Result<(), Box<dyn Error>> {
     tracing_subscriber::registry().with(tracing_subscriber::fmt::layer()).with(filter).init();
 
     let client = Local::new().connect(format!("scheduler-{}", process::id())).await?;
-    let election = client.election("scheduler")?;
-    let scheduler = election.lead_gracefully("", GRACE_PERIOD, |leadership| {
-        tokio::task::spawn_blocking(move || run_jobs(&leadership))
-    });
-    tokio::select! {
-        result = scheduler => result??,
-        signal = wait_for_signal() => signal?,
-    }
-    client.close().await; // waits until the thread has dropped the leadership
+    client.lease("scheduler").singleton(|lease| tokio::task::spawn_blocking(move || run_jobs(&lease)))?;
+    client.wait().await?; // until SIGTERM or Ctrl-C, and then until the thread has dropped the lease
+
     // After a return from `main`, tokio would wait for a job that has outlasted the grace period.
     process::exit(0)
 }
 
-#[cfg(unix)]
-async fn wait_for_signal() -> io::Result<()> {
-    use tokio::signal::unix::{SignalKind, signal};
-    let mut terminate = signal(SignalKind::terminate())?;
-    tokio::select! {
-        result = tokio::signal::ctrl_c() => result,
-        _ = terminate.recv() => Ok(()),
-    }
-}
-
-#[cfg(not(unix))]
-async fn wait_for_signal() -> io::Result<()> {
-    tokio::signal::ctrl_c().await
-}
-
-fn run_jobs(leadership: &Leadership) {
-    while !leadership.is_recalled() {
-        println!("a job begins, with token {}", leadership.token());
+fn run_jobs(lease: &Lease) {
+    while !lease.is_recalled() {
+        println!("a job begins, with token {}", lease.token());
         thread::sleep(Duration::from_secs(3));
         println!("it has ended");
     }

@@ -28,7 +28,6 @@ from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "tests/common"))
 from http_agent import HttpAgent
-from loopback_cluster import NO_BOOTSTRAP_WAIT, LoopbackCluster
 from processes import HOLD, PRINT_TOKEN, Process, clean_environment, wait_for
 
 DAY_MS = 24 * 60 * 60 * 1000

@@ -139,13 +139,17 @@ fn directory_of_a_trial_with_a_learner_neither_grants_nor_replaces_the_cluster()
         let cluster = start_three(fleet).await;
         fleet.wipe([2]);
         fleet.partition(&[0, 1], &[2, 3]);
-        fleet.start_with_list(&[2, 3], &[2, 3]);
+        // As in `try_alone`, it grants nothing there.
+        for agent in [2, 3] {
+            fleet.set_founders(agent, [2, 3]);
+            fleet.apply(NemesisOp::Restart(agent));
+        }
         let _ = (fleet.ready(2).await, fleet.ready(3).await);
         let voter = fleet.voters(2)[0];
 
         // The voter doesn't wait for its own learner.
         fleet.apply(NemesisOp::PowerLoss(2 + 3 - voter));
-        fleet.start_with_list(&[voter], &[2, 3]);
+        fleet.apply(NemesisOp::Restart(voter));
         let _ = fleet.ready(voter).await;
 
         fleet.start_with_list(&[voter], &[0, 1, voter]);

@@ -182,7 +182,7 @@ impl Load {
 }
 
 async fn connect(address: &str, name: String) -> Client {
-    Client::builder(name).agents([address]).connect().await.expect("a client")
+    Client::builder(name).danger_plaintext().agents([address]).connect().await.expect("a client")
 }
 
 /// The time for the whole load.
@@ -222,7 +222,7 @@ fn measure(pattern: &str, count: usize) -> [Duration; 3] {
     let address =
         TcpListener::bind("127.0.0.1:0").and_then(|port| port.local_addr()).expect("a port").to_string();
     let builder = Agent::builder("agent").listen(&address).founders([&address]).data_dir(folder.path());
-    let builder = builder.ttl_max(TTL).danger_holders_gone();
+    let builder = builder.ttl_max(TTL).danger_holders_gone().danger_plaintext();
     let agent = for_agent.block_on(builder.start()).expect("an agent");
 
     let probe = for_probe.block_on(connect(&address, "probe".to_owned()));

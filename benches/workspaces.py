@@ -35,7 +35,7 @@ def workspace_with(commit: str) -> Path:
     (folder / "benches").symlink_to(ROOT / "benches")
     tables = re.split(r"(?m)^(?=\[)", (ROOT / "Cargo.toml").read_text())
     shared = "".join(table for table in tables if re.match(r"\[(workspace\.|profile\.bench)", table))
-    shared = re.sub(r"(?m)^leasehold = .*", 'leasehold = { path = "library" }', shared)
+    shared = re.sub(r"(?m)^leasehold = .*", 'leasehold = { path = "library", default-features = false }', shared)
     head = '[workspace]\nmembers = ["benches"]\nexclude = ["library"]\nresolver = "3"\n\n'
     (folder / "Cargo.toml").write_text(head + shared)
     shutil.copy(ROOT / "Cargo.lock", folder)

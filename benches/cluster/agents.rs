@@ -40,6 +40,7 @@ const PATIENCE: Duration = Duration::from_secs(180);
 /// The builder of one agent of a fleet.
 pub(crate) fn agent_builder(at: usize, addresses: &[String], ttl_max: Duration) -> AgentBuilder {
     Agent::builder(format!("agent-{at}"))
+        .danger_plaintext()
         .listen(&addresses[at])
         .discover(addresses)
         .expect(SIZE_MIN)

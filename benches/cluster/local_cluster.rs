@@ -36,6 +36,7 @@ pub(crate) fn agent_builder(
     let mut quotas = Quotas::default();
     quotas.leases_per_agent = LEASES_MAX;
     let builder = Agent::builder(format!("agent-{at}"))
+        .danger_plaintext()
         .listen(&addresses[at])
         .timing(timing)
         .quotas(quotas)
@@ -68,7 +69,7 @@ impl LocalCluster {
     pub(crate) async fn add_learners(&mut self, count: usize) {
         let starts = free_addresses(count).into_iter().enumerate().map(|(at, address)| {
             let learner = Agent::builder(format!("learner-{at}")).listen(address).join(&self.addresses);
-            learner.learner_only(true).start_within(Duration::from_secs(60)).start()
+            learner.danger_plaintext().learner_only(true).start_within(Duration::from_secs(60)).start()
         });
         let learners = futures_util::future::try_join_all(starts).await.expect("learners on loopback");
         self.agents.extend(learners);

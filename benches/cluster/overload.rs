@@ -55,7 +55,8 @@ pub(crate) fn measure(options: &Options, folder: &Path, report: &mut Report) {
 pub(crate) async fn connect(agents: &[String], kind: &str, count: usize) -> Vec<Client> {
     let connect = async |number: usize| {
         let agents = agents.iter().cycle().skip(number).take(agents.len());
-        Client::builder(format!("{kind}-{number}")).agents(agents).connect().await.expect("a client")
+        let builder = Client::builder(format!("{kind}-{number}")).danger_plaintext();
+        builder.agents(agents).connect().await.expect("a client")
     };
     join_all((0..count).map(connect)).await
 }

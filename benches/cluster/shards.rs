@@ -62,7 +62,7 @@ impl Fleet {
         let (number, addresses, record) = (self.started, self.addresses.clone(), self.record.clone());
         self.started += 1;
         let start = runtime.spawn(async move {
-            let builder = Client::builder(format!("worker-{number}")).agents(addresses);
+            let builder = Client::builder(format!("worker-{number}")).danger_plaintext().agents(addresses);
             let client = builder.connect().await.expect("agents on loopback");
             let handle = Arc::new(client.shards("bench", SHARDS as u32).join().await.expect("a group"));
             tokio::spawn(work(number, handle.clone(), record));

@@ -112,7 +112,11 @@ async fn main() -> Result {
 }
 
 async fn connect(addresses: Vec<String>) -> Result<Client> {
-    Ok(Client::builder(format!("rust-{}", process::id())).agents(addresses).connect().await?)
+    Ok(Client::builder(format!("rust-{}", process::id()))
+        .danger_plaintext()
+        .agents(addresses)
+        .connect()
+        .await?)
 }
 
 impl Caller {
@@ -241,6 +245,7 @@ async fn longest_renewal_embedded(requests: &[Request]) -> Result<Duration> {
     let ttl = Duration::from_secs(3);
     let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
     let agent = Agent::builder("embedded")
+        .danger_plaintext()
         .listen(&address)
         .discover([address])
         .expect(1)

@@ -36,7 +36,10 @@ import psycopg
 import redis
 from http_agent import HttpAgent
 from http_client import HttpClient
-from processes import clean_environment
+from processes import SHARED_VARIABLES, clean_environment
+
+# Redis and etcd use no TLS here either.
+SHARED_VARIABLES["LEASEHOLD_DANGER_PLAINTEXT"] = "true"
 
 # These three are also in `caller.rs`.
 TTL_SECONDS = 60
@@ -171,7 +174,7 @@ class Rust(Caller):
 class Python(Caller):
     def __init__(self, site: Site) -> None:
         super().__init__(site)
-        self.client = leasehold.connect(site.addresses, name=f"python-{uuid.uuid4()}")
+        self.client = leasehold.connect(site.addresses, name=f"python-{uuid.uuid4()}", danger_plaintext=True)
         self.held: list[leasehold.Lease] = []
 
     def lock(self, request: Request) -> leasehold.Lock:
@@ -253,7 +256,7 @@ class Threads(Python):
             assert all(map(next, observers))
 
     def connect(self, addresses: list[str]) -> None:
-        with leasehold.connect(addresses) as client, client.lock("free"):
+        with leasehold.connect(addresses, danger_plaintext=True) as client, client.lock("free"):
             pass
 
     def local(self, folder: str) -> None:
@@ -360,7 +363,7 @@ class Asyncio(Python):
             assert all([await anext(observer) for observer in observers])
 
     async def connect(self, addresses: list[str]) -> None:
-        async with await leasehold.aconnect(addresses) as client, client.lock("free"):
+        async with await leasehold.aconnect(addresses, danger_plaintext=True) as client, client.lock("free"):
             pass
 
     async def revoke(self, name: str) -> None:

@@ -59,8 +59,8 @@ const DEFAULT_FORGET_AFTER: Duration = Duration::from_secs(5 * 60);
 /// | [`share_runtime`](Self::share_runtime) | `false` | whether the agent runs on your multi-thread runtime |
 /// | [`hung_after`](Self::hung_after) | 60 s | when renewals stop because your runtime runs no task |
 /// | [`clock`](Self::clock) | [`SystemClock`] | the clock that decides when leases end |
-/// | `secret` (feature `tls`) | none | one secret instead of certificates |
-/// | `tls` (feature `tls`) | none: plaintext on loopback | the certificates |
+/// | `secret` (feature `tls`) | on loopback, the user's [default secret](crate::operations::tls#the-default-secret) | one secret instead of certificates |
+/// | `tls` (feature `tls`) | none | the certificates |
 /// | [`allow`](Self::allow) | every certificate of the authority | the names that may connect, for each role |
 /// | [`permissions`](Self::permissions) | everything that the role permits | the leases that each caller may use |
 /// | [`network`](Self::network) | TCP | an in-process network instead |
@@ -403,7 +403,7 @@ impl AgentBuilder {
     }
 
     /// Encrypts all connections, and requires a certificate of the same authority from every peer. Use it for all
-    /// agents and clients of a cluster. Without certificates, every address must be on loopback.
+    /// agents and clients of a cluster. Without certificates or a secret, every address must be on loopback.
     #[cfg(feature = "tls")]
     pub fn tls(mut self, tls: crate::transport::Tls) -> Self {
         self.backends.security.tls = Some(tls);
@@ -425,8 +425,8 @@ impl AgentBuilder {
         self
     }
 
-    /// **Danger.** Allows addresses beyond loopback without TLS. Anyone who can reach them can read and change
-    /// everything that is sent, and can revoke leases. Only for fully trusted networks. No effect with certificates. With a
+    /// **Danger.** Uses no TLS, on any address. Anyone who can reach the agent, such as every user of its machine, can read and
+    /// change everything that is sent, and can revoke leases. Only for fully trusted networks. No effect with certificates. With a
     /// secret, the agent accepts both, so that a running cluster can move to the secret.
     pub fn danger_plaintext(mut self) -> Self {
         self.backends.security.plaintext_anywhere = true;
@@ -550,8 +550,10 @@ impl AgentBuilder {
             None => self.default_name(),
         };
         let within = self.start_within;
+
+        let mut tls_faults = Vec::from_iter(self.add_default_secret().await.err());
         self.backends.security = self.backends.security.for_identity(&name);
-        let tls_faults = self.backends.security.faults(Role::Member, &name).await;
+        tls_faults.extend(self.backends.security.faults(Role::Member, &name).await);
         Agent::start(self.check(&name, tls_faults)?, within).await
     }
 }

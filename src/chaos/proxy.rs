@@ -17,7 +17,7 @@
 //! # }
 //! ```
 //!
-//! The agents must not use TLS, because the proxy reads the name of the caller from the handshake.
+//! The agents need `danger_plaintext` and no credentials, because the proxy reads the name of the caller from the handshake.
 //!
 //! A blocked connection holds its bytes back, as if packets were lost. They arrive when the rule is removed, if both
 //! sides still wait. The seed determines delays and resets, but the run can't be replayed, because the time is real.

@@ -35,7 +35,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// | [`share_runtime`](Self::share_runtime) | `false` | whether the client runs on your multi-thread runtime |
 /// | [`hung_after`](Self::hung_after) | 60 s | when renewals stop because your runtime runs no task |
 /// | [`clock`](Self::clock) | [`SystemClock`] | the clock that decides when leases end |
-/// | `secret` or `tls` (feature `tls`) | none: plaintext on loopback | the secret of the cluster, or certificates |
+/// | `secret` or `tls` (feature `tls`) | on loopback, the user's [default secret](crate::operations::tls#the-default-secret) | the secret of the cluster, or certificates |
 /// | [`network`](Self::network) | TCP | an in-process network instead |
 /// | [`stream_network`](Self::stream_network) | TCP | the program's own network instead |
 #[must_use = "call connect() to connect"]
@@ -124,6 +124,10 @@ impl ClientBuilder {
         self
     }
 
+    fn is_tcp(&self) -> bool {
+        self.network.is_none() && self.streams.is_none()
+    }
+
     fn address_kind(&self) -> AddressKind {
         AddressKind::of_network(self.streams.is_some())
     }
@@ -203,7 +207,7 @@ impl ClientBuilder {
 
     /// Encrypts all connections. The name in the certificate must be the client's name. The role in the certificate
     /// limits the client: a reader can only read, and only a member can also change the membership. Without
-    /// certificates, every address must be on loopback.
+    /// certificates or a secret, every address must be on loopback.
     #[cfg(feature = "tls")]
     pub fn tls(mut self, tls: crate::transport::Tls) -> Self {
         self.security.tls = Some(tls);
@@ -219,7 +223,7 @@ impl ClientBuilder {
         self
     }
 
-    /// **Danger.** Allows addresses beyond loopback without TLS. See
+    /// **Danger.** Uses no TLS, on any address. See
     /// [`AgentBuilder::danger_plaintext`](crate::AgentBuilder::danger_plaintext).
     pub fn danger_plaintext(mut self) -> Self {
         self.security.plaintext_anywhere = true;
@@ -231,12 +235,9 @@ impl ClientBuilder {
         let name = AgentName::new(&self.name).map_err(|error| faults.push(error.into())).ok();
         crate::types::look_alike::log_warning(&self.name);
         if self.uses_lan {
-            faults.extend(self.security.lan_fault(self.network.is_none() && self.streams.is_none()));
-        } else if !self.security.is_tls() && self.network.is_none() && !self.security.plaintext_anywhere {
-            faults.extend(match self.streams {
-                Some(_) => Some(ConfigFault::StreamNetworkWithoutTls),
-                None => config::plaintext_fault(&self.addresses),
-            });
+            faults.extend(self.security.lan_fault(self.is_tcp()));
+        } else if self.streams.is_some() && !self.security.is_tls() && !self.security.plaintext_anywhere {
+            faults.push(ConfigFault::StreamNetworkWithoutTls);
         }
         if self.addresses.is_empty() && self.peers.is_empty() {
             faults.push(ConfigFault::NoAgents);
@@ -312,8 +313,14 @@ impl ClientBuilder {
             self.peers.push(hints.clone());
             self.cluster_name.get_or_insert_with(|| LAN_CLUSTER_NAME.to_owned());
         }
+
+        let mut faults = Vec::new();
+        if self.is_tcp() && !self.uses_lan {
+            faults.extend(self.security.add_default_secret(self.addresses.clone()).await.err());
+        }
         self.security = self.security.for_identity(&self.name);
-        let mut faults = self.security.faults(Role::Reader, &self.name).await;
+        faults.extend(self.security.faults(Role::Reader, &self.name).await);
+
         let cluster_name = self.cluster_name.as_deref().map(ClusterName::new);
         let cluster_name = cluster_name.and_then(|name| name.map_err(|error| faults.push(error.into())).ok());
         let name = self.validate(faults)?;

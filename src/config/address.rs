@@ -152,7 +152,7 @@ pub(crate) fn without_missing_ipv6(address: &str) -> String {
     }
 }
 
-/// The fault of using these addresses without TLS, if one of them is not on this machine.
+/// The fault of using these addresses without credentials, if one of them is not on this machine.
 pub(crate) fn plaintext_fault<'a>(addresses: impl IntoIterator<Item = &'a String>) -> Option<ConfigFault> {
     // Invalid addresses are reported as another fault.
     let is_remote = |address: &&String| split_address(address).is_some_and(|(host, _)| !is_loopback(host));

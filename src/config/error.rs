@@ -158,10 +158,16 @@ pub enum ConfigFault {
     },
     /// The default ttl is out of range.
     Ttl(TtlError),
-    /// Others could read and change the traffic, and everyone who reaches the port could send requests.
+    /// There are no credentials, and other machines don't have the default secret.
     Plaintext {
         /// The addresses in the settings that are not on this machine.
         addresses: Vec<String>,
+    },
+    /// There are no credentials, and the user's default secret can't be had.
+    #[non_exhaustive]
+    NoDefaultSecret {
+        /// The reason.
+        detail: String,
     },
     /// Names are restricted, but without TLS an agent can claim any name.
     AllowWithoutTls,
@@ -337,6 +343,14 @@ impl Diagnose for ConfigFault {
                 "; only on a fully trusted network, permit plaintext",
                 set_by("AgentBuilder::danger_plaintext")
             ]),
+            Self::NoDefaultSecret { detail } => {
+                text!["there are no credentials, and no default secret"].because(detail).help(text![
+                    "give all processes the secret that `leasehold secret` makes",
+                    set_by("AgentBuilder::secret"),
+                    "; only if you trust every user of this machine, permit plaintext",
+                    set_by("AgentBuilder::danger_plaintext")
+                ])
+            }
             Self::EmptyAllowList { role } => {
                 text!["the list of allowed {role}s", set_by("AgentBuilder::allow"), " is empty"]
                     .help(text!["give a name, or leave the list out to accept every {role}"])

@@ -12,9 +12,8 @@
 //! # The rules
 //!
 //! - A request that changes something needs the token, which no other page has, or a certificate.
-//! - If the agent has TLS, permissions or a token, reading needs credentials, too. Loopback is no protection then: it
-//!   admits every user of the machine, and every caller of a proxy there. Only the metrics stay open on this machine.
-//! - An agent without any of them trusts its machine, as on its own port, but no other machine.
+//! - Reading needs credentials, too. Loopback is no protection: it admits every user of the machine, and every caller of a
+//!   proxy there. Only the metrics stay open on this machine.
 //! - A request from a page of another origin is refused. Otherwise a page could use the certificate of the browser.
 //! - Without credentials, the `Host` must be an IP address, `localhost` or a permitted name. After a rebinding, it is the
 //!   name of the page. HTTP/2 has no `Host`: there, the authority of the request's URI counts.
@@ -28,7 +27,7 @@
 
 use std::{
     net::{IpAddr, SocketAddr},
-    sync::{Arc, atomic::Ordering},
+    sync::Arc,
 };
 
 use axum::{
@@ -80,10 +79,8 @@ pub(super) enum Source {
     ThisMachine,
     /// Another machine, at a port of this library.
     Network,
-    /// Another machine, at a program's own server.
+    /// Another machine at a program's own server, or any caller if that server doesn't tell their addresses.
     NetworkOfProgram,
-    /// A program's own server doesn't tell the addresses of its callers.
-    Unknown,
 }
 
 /// The sender of an accepted request.
@@ -109,9 +106,8 @@ pub(super) async fn check(State(shared): State<Arc<Shared>>, mut request: Reques
     // Only this library's listener adds it.
     let certified = request.extensions().get::<Arc<PeerIdentity>>().cloned();
     let source = source_of(&mut request).await;
-    let is_for_metrics = request.uri().path() == "/metrics";
+    let is_open = access.is_open_to(source, request.uri().path() == "/metrics");
     let check = |permissions: &Permissions| {
-        let is_open = is_open_to(&shared, source, is_for_metrics, permissions);
         access.check(&method, &host, &headers, certified.as_deref(), is_open, permissions)
     };
     let permissions = &shared.agent.security().permissions;
@@ -149,36 +145,20 @@ async fn source_of(request: &mut Request) -> Source {
     }
     match request.extract_parts::<ConnectInfo<SocketAddr>>().await {
         Ok(address) if address.ip().to_canonical().is_loopback() => Source::ThisMachine,
-        Ok(_) => Source::NetworkOfProgram,
-        Err(_) => Source::Unknown,
-    }
-}
-
-/// Whether a read needs no credentials.
-fn is_open_to(shared: &Shared, source: Source, is_for_metrics: bool, permissions: &Permissions) -> bool {
-    let has_credentials = shared.agent.security().is_tls()
-        || shared.access.token.is_some()
-        || *permissions != Permissions::default();
-
-    match (shared.access.reads, source) {
-        (Reads::Protected, _) | (_, Source::Network) | (Reads::Usual, Source::NetworkOfProgram) => false,
-        (Reads::Open, _) => true,
-        (Reads::Usual, Source::ThisMachine) => is_for_metrics || !has_credentials,
-        (Reads::Usual, Source::Unknown) if has_credentials => false,
-        // The server may listen only on loopback, as such an agent does.
-        (Reads::Usual, Source::Unknown) => {
-            if !shared.has_warned_of_readers.swap(true, Ordering::Relaxed) {
-                tracing::warn!(
-                    "every host that reaches this HTTP router can read all leases, holders and metadata, because \
-                     it has no bearer token; set one with HttpApi::token"
-                );
-            }
-            true
-        }
+        Ok(_) | Err(_) => Source::NetworkOfProgram,
     }
 }
 
 impl AccessRules {
+    /// Whether a read needs no credentials.
+    fn is_open_to(&self, source: Source, is_for_metrics: bool) -> bool {
+        match self.reads {
+            Reads::Usual => source == Source::ThisMachine && is_for_metrics,
+            Reads::Protected => false,
+            Reads::Open => source != Source::Network,
+        }
+    }
+
     pub(super) fn has_tokens(&self, permissions: &Permissions) -> bool {
         self.token.is_some() || permissions.has_tokens()
     }

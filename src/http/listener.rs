@@ -145,6 +145,10 @@ impl HttpListener {
         let address = listener.local_addr().map_err(failed)?;
         crate::transport::limit_packet_size(&listener, address.ip());
         let mut security = api.agent.security().clone();
+        // No caller on another machine could verify a certificate from the default secret.
+        if !security.has_own_credentials() {
+            security.tls = None;
+        }
         let is_local = address.ip().to_canonical().is_loopback();
         let has_token = api.access.has_tokens(&security.permissions.get());
         if !is_local && !security.is_tls() {

@@ -93,7 +93,7 @@ mod whole_number;
 
 use std::{
     fmt,
-    sync::{Arc, Mutex, atomic::AtomicBool},
+    sync::{Arc, Mutex},
 };
 
 use axum::{
@@ -121,9 +121,9 @@ type RenderMetrics = Arc<dyn Fn() -> String + Send + Sync>;
 ///
 /// | setting | default | |
 /// | --- | --- | --- |
-/// | [`token`](Self::token) | none: it only reads | the bearer token |
+/// | [`token`](Self::token) | none: only the probes and `/metrics` answer | the bearer token |
 /// | [`protect_reads`](Self::protect_reads) | `/metrics` is open on this machine | closes that, too |
-/// | [`danger_open_reads`](Self::danger_open_reads) | with TLS, permissions or a bearer token, reads need credentials | lets others read |
+/// | [`danger_open_reads`](Self::danger_open_reads) | reads need credentials | lets others read |
 /// | [`allow_host`](Self::allow_host) | IP addresses and `localhost` | a name under which browsers may reach it |
 /// | [`metrics`](Self::metrics) | none | the content of `/metrics` |
 /// | [`danger_plaintext`](Self::danger_plaintext) | loopback only | listens on other addresses without certificates |
@@ -152,7 +152,6 @@ struct Shared {
     slowdowns: Mutex<Vec<crate::rpc::Slowdown>>,
     /// To measure the data directory takes open files, so one request does it at a time.
     measuring_disk: Semaphore,
-    has_warned_of_readers: AtomicBool,
 }
 
 impl HttpApi {
@@ -162,7 +161,7 @@ impl HttpApi {
     }
 
     /// The bearer token that requests must have, as `Authorization: Bearer TOKEN`. Without it, and without a certificate,
-    /// no request can change something.
+    /// no request can read or change a lease.
     ///
     /// A process with the bearer token can acquire leases under any name, so use a long random text. An empty text counts as none.
     pub fn token(mut self, token: impl Into<String>) -> Self {
@@ -218,9 +217,8 @@ impl HttpApi {
     /// # }
     /// ```
     ///
-    /// If the agent has TLS, permissions or a bearer token, reading needs credentials. Without any of them, callers on
-    /// loopback can read. The router knows them by the [`ConnectInfo`](axum::extract::ConnectInfo) with a `SocketAddr`
-    /// from your server. Hazard: if that is missing, too, every caller can read, and the router warns once.
+    /// Reading needs credentials, too. Only `/metrics` is open to callers on loopback, which the router knows by the
+    /// [`ConnectInfo`](axum::extract::ConnectInfo) with a `SocketAddr` from your server.
     ///
     /// Your server limits the number of connections, and the time and size of a request's header. The routes limit the rest.
     /// They work with HTTP/1 and HTTP/2.
@@ -234,7 +232,6 @@ impl HttpApi {
             queues: Mutex::default(),
             slowdowns: Mutex::default(),
             measuring_disk: Semaphore::new(1),
-            has_warned_of_readers: AtomicBool::new(false),
         });
         let checked = add_routes(Router::new(), checked_routes())
             .route_layer(middleware::from_fn_with_state(shared.clone(), access::check));

@@ -117,12 +117,9 @@ use crate::{
     client::Client,
     runtime::{
         self, BoxFuture, HostSettings,
-        paths::{StatePath, program_path},
+        paths::{StatePath, chosen_private_directory, program_path},
     },
 };
-
-/// The variable that replaces the user's directory.
-const DIRECTORY_VARIABLE: &str = "LEASEHOLD_LOCAL_DIR";
 
 /// How long a client waits for the end of an agent in another network. That takes 10 s if the agent has clients without leases.
 const UNREACHABLE_WAIT: Duration = Duration::from_secs(15);
@@ -164,9 +161,8 @@ impl Default for Local {
 impl Local {
     /// The cluster in the user's directory, or in that of the variable `LEASEHOLD_LOCAL_DIR`.
     pub fn new() -> Self {
-        let directory = std::env::var_os(DIRECTORY_VARIABLE).filter(|value| !value.is_empty());
         Self {
-            directory: directory.map(|path| StatePath::new(path.into())),
+            directory: chosen_private_directory().map(StatePath::new),
             program: None,
             unreachable_wait: UNREACHABLE_WAIT,
             host: HostSettings::default(),

@@ -13,6 +13,7 @@
 //! | `clock.rs` | the clock for leases, and the wall clock |
 //! | `file_system.rs` | the file operations that differ between Unix and Windows |
 //! | `paths.rs` | paths that keep their meaning when the working directory changes |
+//! | `private_directory.rs` | the directory that only this user can enter |
 //! | `foreign.rs` | runs a future of the program, which may block or panic |
 //! | `kill_timer.rs` | the timer with which a watchdog kills this process |
 //! | `log_limit.rs` | keeps an event that repeats from flooding the log |
@@ -55,6 +56,8 @@ pub(crate) mod paths;
 #[cfg(all(feature = "chaos", feature = "test-support"))]
 #[path = "tests/paused_clock.rs"]
 pub(crate) mod paused_clock;
+#[cfg(all(feature = "tls", any(target_os = "linux", target_vendor = "apple")))]
+pub(crate) mod private_directory;
 #[cfg(feature = "chaos")]
 pub(crate) mod program_event;
 mod race;

@@ -33,6 +33,12 @@ impl StatePath {
     }
 }
 
+/// The directory that replaces the private one in the user's home.
+#[cfg(feature = "tls")]
+pub(crate) fn chosen_private_directory() -> Option<PathBuf> {
+    std::env::var_os("LEASEHOLD_LOCAL_DIR").filter(|value| !value.is_empty()).map(PathBuf::from)
+}
+
 /// [`absolute_path`], but a plain name stays as it is, for the search in `PATH`.
 #[cfg(feature = "tls")]
 pub(crate) fn program_path(path: PathBuf) -> PathBuf {

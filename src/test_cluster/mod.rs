@@ -42,8 +42,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause between two searches for the leader.
 const LEADER_PAUSE: Duration = Duration::from_millis(10);
 
-/// Agents in this process, on free ports of the loopback interface. Clients and other processes connect over TCP, without
-/// TLS.
+/// Agents in this process, on free ports of the loopback interface. The other processes of this user connect to their
+/// [`addresses`](Self::addresses) without credentials, and need no home directory. With the feature `tls`, no other user can connect.
 ///
 /// The agents are named `agent-0`, `agent-1` and so on. All of them vote. They have the default [`Timing`](crate::settings::Timing) of
 /// elections and leases, and accept long ttls. Their data is in a temporary directory. So the leases of clients survive

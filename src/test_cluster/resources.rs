@@ -1,4 +1,4 @@
-//! The ports and the temporary directory of a test cluster.
+//! The ports, the secret and the temporary directory of a test cluster.
 
 use std::{
     fs, io,
@@ -8,11 +8,16 @@ use std::{
 
 use tokio::net::TcpSocket;
 
-use crate::{runtime, runtime::paths::absolute_path};
+use crate::{
+    runtime::{self, paths::absolute_path},
+    transport::test_port::TestPort,
+};
 
 /// See the module's documentation.
 pub(super) struct Resources {
     addresses: Vec<String>,
+    /// Before the reservations, so that each file goes while its port is still ours.
+    _announcements: Vec<TestPort>,
     /// Bound to the addresses, without listening. So the system gives the port of a killed agent to no other test.
     _reservations: Vec<TcpSocket>,
     directory: PathBuf,
@@ -22,7 +27,19 @@ impl Resources {
     pub(super) fn new(size: usize) -> io::Result<Self> {
         let reserved: io::Result<Vec<_>> = (0..size).map(|_| reserve_port()).collect();
         let reserved = reserved.map_err(|error| io::Error::other(format!("no port on loopback: {error}")))?;
-        let (addresses, mut reservations): (_, Vec<_>) = reserved.into_iter().unzip();
+        let (addresses, mut reservations): (Vec<_>, Vec<_>) = reserved.into_iter().unzip();
+
+        // The agents find the secret there, too, as they have no credentials.
+        let secret = cfg_select! {
+            feature = "tls" => { crate::transport::Secret::generate().reveal() }
+            _ => { String::new() }
+        };
+        let announcements: io::Result<_> =
+            addresses.iter().map(|address| TestPort::announce(*address, &secret)).collect();
+        let announcements = announcements.map_err(|error| {
+            io::Error::other(format!("can't create a temporary file: {error}; check TMPDIR"))
+        })?;
+
         // Only Linux lets an agent listen beside such a socket.
         if !cfg!(target_os = "linux") {
             reservations.clear();
@@ -32,7 +49,9 @@ impl Resources {
         fs::create_dir(&directory).map_err(|error| {
             io::Error::other(format!("can't create {}: {error}; check TMPDIR", directory.display()))
         })?;
-        Ok(Self { addresses, _reservations: reservations, directory })
+
+        let addresses = addresses.iter().map(SocketAddr::to_string).collect();
+        Ok(Self { addresses, _announcements: announcements, _reservations: reservations, directory })
     }
 
     pub(super) fn addresses(&self) -> &[String] {
@@ -53,9 +72,9 @@ impl Resources {
     }
 }
 
-fn reserve_port() -> io::Result<(String, TcpSocket)> {
+fn reserve_port() -> io::Result<(SocketAddr, TcpSocket)> {
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseaddr(cfg!(target_os = "linux"))?;
     socket.bind(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))?;
-    Ok((socket.local_addr()?.to_string(), socket))
+    Ok((socket.local_addr()?, socket))
 }

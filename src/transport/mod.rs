@@ -33,6 +33,15 @@
 //! until they have ended. Dropping the transport ends them without waiting.
 
 pub(crate) mod call;
+cfg_select! {
+    all(feature = "tls", any(target_os = "linux", target_vendor = "apple")) => {
+        mod default_secret;
+    }
+    _ => {
+        #[path = "no_default_secret.rs"]
+        mod default_secret;
+    }
+}
 pub(crate) mod dual_stack;
 pub(crate) mod error;
 mod frame_codec;
@@ -54,6 +63,7 @@ pub(crate) mod open_handshakes;
 pub(crate) mod request_future;
 pub(crate) mod security;
 mod tcp;
+pub(crate) mod test_port;
 #[cfg(test)]
 mod tests;
 #[cfg(feature = "tls")]

@@ -2,11 +2,15 @@
 
 use std::{fmt, net::IpAddr, sync::Arc};
 
-use super::tls::{Secret, Tls};
+use super::{
+    default_secret,
+    test_port::TestPort,
+    tls::{Secret, Tls},
+};
 use crate::{
-    config::ConfigFault,
+    config::{self, ConfigFault},
     runtime::{self, watch},
-    types::{AgentName, Permissions, Rights, Role, user},
+    types::{AgentName, Diagnostic, Permissions, Rights, Role, text, user},
 };
 
 /// The certificates and access rules of a transport. Without TLS every peer can claim any name and role.
@@ -20,9 +24,31 @@ pub(crate) struct Security {
     pub(crate) permissions: CurrentPermissions,
     /// Dangerous: without TLS, also connect to other machines.
     pub(crate) plaintext_anywhere: bool,
+    /// Whether the secret is from no setting. Other machines don't have such a secret.
+    pub(crate) has_default_secret: bool,
 }
 
 impl Security {
+    /// Gives a side on TCP a secret if it has neither credentials nor the permission for plaintext: that of a test cluster at one of
+    /// the addresses in its settings, or else that of its user. Call it before [`for_identity`](Self::for_identity).
+    pub(crate) async fn add_default_secret(&mut self, addresses: Vec<String>) -> Result<(), ConfigFault> {
+        if self.is_tls() || self.plaintext_anywhere {
+            return Ok(());
+        }
+
+        // Each machine would invent a secret of its own.
+        if let Some(fault) = config::plaintext_fault(&addresses) {
+            return Err(fault);
+        }
+
+        // The user database may be on the network.
+        let found = runtime::spawn_blocking(move || find_default_secret(&addresses)).await;
+        let found = found.unwrap_or_else(|_| Err(text!["the runtime is shutting down"]));
+        self.secret = found.map_err(|cause| ConfigFault::NoDefaultSecret { detail: cause.to_string() })?;
+        self.has_default_secret = self.secret.is_some();
+        Ok(())
+    }
+
     /// The settings for one agent or client with this name, which get its certificates from the secret. Changes of its
     /// permissions don't affect `self`.
     pub(crate) fn for_identity(&self, name: &str) -> Self {
@@ -100,12 +126,30 @@ impl Security {
         faults.unwrap_or_default().into_iter().map(ConfigFault::Tls).collect()
     }
 
-    /// Whether this side may connect to a host with this IP address, or without one. Without TLS only this machine is permitted.
+    /// Whether this side may connect to a host with this IP address, or without one. Only credentials in the settings, or the
+    /// permission for plaintext, lead beyond this machine.
     ///
     /// The addresses in the configuration were checked before. Others come from the membership, and the host of a DNS
     /// name can change.
     pub(crate) fn permits_connecting_to(&self, host: Option<IpAddr>) -> bool {
-        self.is_tls() || self.plaintext_anywhere || host.is_some_and(|host| host.to_canonical().is_loopback())
+        self.has_own_credentials()
+            || self.plaintext_anywhere
+            || host.is_some_and(|host| host.to_canonical().is_loopback())
+    }
+
+    /// Whether the settings have a secret, a ticket or certificates.
+    pub(crate) fn has_own_credentials(&self) -> bool {
+        self.is_tls() && !self.has_default_secret
+    }
+}
+
+/// `None` for a test cluster in a build without TLS. Blocks.
+fn find_default_secret(addresses: &[String]) -> Result<Option<Secret>, Diagnostic> {
+    match addresses.iter().find_map(|address| TestPort::secret_at(address)) {
+        Some(text) if text.is_empty() => Ok(None),
+        #[cfg(feature = "tls")]
+        Some(text) => text.parse().map(Some).map_err(|_| text!["the secret of the test cluster is damaged"]),
+        _ => default_secret::read_or_create().map(Some),
     }
 }
 
@@ -194,13 +238,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn plaintext_is_limited_to_this_machine_by_default() {
+    fn side_without_credentials_is_limited_to_this_machine() {
         let [local, mapped, remote, unspecified] =
             ["127.3.2.1", "::ffff:127.0.0.1", "10.0.0.9", "0.0.0.0"].map(|host| host.parse().ok());
         let security = Security::default();
         assert!(security.permits_connecting_to(local) && security.permits_connecting_to(mapped));
         assert!(!security.permits_connecting_to(remote) && !security.permits_connecting_to(unspecified));
         assert!(!security.permits_connecting_to(None));
+        let by_default = Security { secret: Some(Secret::generate()), has_default_secret: true, ..security };
+        assert!(by_default.permits_connecting_to(local) && !by_default.permits_connecting_to(remote));
         let anywhere = Security { plaintext_anywhere: true, ..Security::default() };
         assert!(anywhere.permits_connecting_to(remote));
     }

@@ -19,11 +19,14 @@ TIMEOUT_SECONDS = 120
 # Commands for `leasehold run`. The second one ends when its input is closed.
 PRINT_TOKEN = ["--", "sh", "-c", "echo $LEASEHOLD_TOKEN"]
 HOLD = ["--", "sh", "-c", "echo $LEASEHOLD_TOKEN; exec cat"]
+# The settings of every process. The directory keeps the default secret out of the developer's home.
+SHARED_VARIABLES = {"LEASEHOLD_LOCAL_DIR": str(Path(__file__).resolve().parents[2] / "target/tmp/user")}
+os.environ.update(SHARED_VARIABLES)
 
 
 def clean_environment() -> dict[str, str]:
     """No process gets the settings of the developer's own clusters."""
-    return {name: value for name, value in os.environ.items() if not name.startswith("LEASEHOLD_")}
+    return {name: value for name, value in os.environ.items() if not name.startswith("LEASEHOLD_")} | SHARED_VARIABLES
 
 
 def wait_for(what: str, find: Callable[[], T | None], seconds: float = TIMEOUT_SECONDS) -> T:

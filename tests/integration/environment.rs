@@ -30,6 +30,7 @@ fn run_with(cases: &[Variables<'_>]) -> Option<usize> {
         child
             .args(["--exact", std::thread::current().name().unwrap()])
             .env_clear()
+            .envs(std::env::vars_os().filter(|(name, _)| name == "LEASEHOLD_LOCAL_DIR"))
             .env(CASE, index.to_string());
         child.envs(variables.iter().map(|(name, value)| (format!("LEASEHOLD_{name}"), value)));
         let output = child.output().unwrap();

@@ -34,7 +34,7 @@ async fn start_cluster(proxy: &FaultProxy, timing: Timing) -> (Vec<Agent>, TempD
     }
     let start = |at: usize| {
         let agent = Agent::builder(NAMES[at]).listen(&addresses[at]).advertise(&proxy_addresses[at]);
-        let agent = agent.data_dir(dir.path().join(NAMES[at]));
+        let agent = agent.danger_plaintext().data_dir(dir.path().join(NAMES[at]));
         agent.founders(proxy_addresses.clone()).timing(timing).start_within(TIMEOUT).start()
     };
     (futures_util::future::try_join_all((0..3).map(start)).await.unwrap(), dir)

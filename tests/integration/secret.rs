@@ -231,7 +231,8 @@ async fn cluster_moves_from_certificates_to_a_secret_while_it_runs() {
     assert_renewed(&held).await;
     connect(cluster.client("old").tls(tls(Role::Client, "old"))).await.close().await;
     connect(Client::from_ticket(ticket_for(&cluster, &secret, "new", Role::Client))).await.close().await;
-    assert_refused(|| cluster.client("plain"), "it speaks TLS, and this side does not").await;
+    assert_refused(|| cluster.client("plain").danger_plaintext(), "it speaks TLS, and this side does not")
+        .await;
 
     restart_each(&mut cluster, |_, builder| builder.secret(secret.clone())).await;
     assert_renewed(&held).await;
@@ -244,14 +245,14 @@ async fn cluster_moves_from_certificates_to_a_secret_while_it_runs() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_moves_from_plaintext_to_a_secret_while_it_runs() {
     let secret = Secret::generate();
-    let mut cluster = start_cluster(3, |_, builder| builder).await;
+    let mut cluster = start_cluster(3, |_, builder| builder.danger_plaintext()).await;
     assert_refused(|| cluster.client("strict").secret(secret.clone()), "does not use TLS").await;
     let client = connect(cluster.client("both").secret(secret.clone()).danger_plaintext()).await;
     let held = client.acquire("x").await.unwrap();
 
     restart_each(&mut cluster, |_, builder| builder.secret(secret.clone()).danger_plaintext()).await;
     assert_renewed(&held).await;
-    connect(cluster.client("old")).await.close().await;
+    connect(cluster.client("old").danger_plaintext()).await.close().await;
     connect(cluster.client("strict").secret(secret.clone())).await.close().await;
     let other = Secret::generate();
     assert_refused(|| cluster.client("other").secret(other.clone()).danger_plaintext(), "different secrets")
@@ -259,7 +260,8 @@ async fn cluster_moves_from_plaintext_to_a_secret_while_it_runs() {
 
     restart_each(&mut cluster, |_, builder| builder.secret(secret.clone())).await;
     assert_renewed(&held).await;
-    assert_refused(|| cluster.client("old"), "it speaks TLS, and this side does not").await;
+    assert_refused(|| cluster.client("old").danger_plaintext(), "it speaks TLS, and this side does not")
+        .await;
     client.close().await;
     cluster.stop().await;
 }
@@ -274,7 +276,8 @@ async fn list_of_names_applies_to_tickets_and_excludes_plaintext() {
     connect(Client::from_ticket(ticket_for(&cluster, &secret, "listed", Role::Client))).await.close().await;
     let other = ticket_for(&cluster, &secret, "other", Role::Client);
     assert_refused(|| Client::from_ticket(other.clone()), "not among the names that are allowed").await;
-    assert_refused(|| cluster.client("listed"), "it speaks TLS, and this side does not").await;
+    assert_refused(|| cluster.client("listed").danger_plaintext(), "it speaks TLS, and this side does not")
+        .await;
     cluster.stop().await;
 }
 

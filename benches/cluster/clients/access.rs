@@ -42,6 +42,6 @@ impl Access {
                 .map(|name| leasehold::Client::builder(&name).tls(authority.issue("client", &name)))
                 .collect();
         }
-        names.map(leasehold::Client::builder).collect()
+        names.map(|name| leasehold::Client::builder(name).danger_plaintext()).collect()
     }
 }

@@ -17,7 +17,7 @@ import leasehold
 import pytest
 from loopback_cluster import LoopbackCluster
 from loopback_cluster import free_addresses as free_addresses
-from processes import Process
+from processes import SHARED_VARIABLES, Process
 
 AGENT = Path(__file__).with_name("agent.py")
 LONG = 600
@@ -41,6 +41,7 @@ def pytest_configure() -> None:
     """No test uses the settings of the developer's own clusters."""
     for variable in [variable for variable in os.environ if variable.startswith("LEASEHOLD_")]:
         del os.environ[variable]
+    os.environ.update(SHARED_VARIABLES)
     # Otherwise each of the many programs would compile all of its imports again.
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 

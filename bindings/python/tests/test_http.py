@@ -38,7 +38,7 @@ def test_port_has_the_earlier_metrics_and_closes_with_the_agent() -> None:
     (address,) = free_addresses(1)
     with start_agent("monitored") as agent:
         agent.lock("orders").acquire().release()
-        assert agent.serve_http(address) == address
+        assert agent.serve_http(address, danger_open_reads=True) == address
 
         assert [ask(address, path)[0] for path in ("/livez", "/readyz", "/", "/v1/leases")] == [200] * 4
         _, metrics = ask(address, "/metrics")
@@ -67,7 +67,7 @@ def test_agent_beside_replicas_without_agents_allows_a_rollout() -> None:
 def test_change_needs_the_bearer_token() -> None:
     acquire = {"name": "orders", "agent": "curl", "lease_id": uuid.uuid4().hex}
     with start_agent("guarded") as agent:
-        assert ask(agent.serve_http("127.0.0.1:0"), "/v1/acquire", acquire)[0] == 403
+        assert ask(agent.serve_http("127.0.0.1:0"), "/v1/acquire", acquire)[0] == 401
 
         address = agent.serve_http("127.0.0.1:0", token=f"{TOKEN}\n")
         assert ask(address, "/metrics", Host="rebound.example")[0] == 403
@@ -76,7 +76,7 @@ def test_change_needs_the_bearer_token() -> None:
 
 
 def test_read_needs_the_bearer_token_unless_reads_are_opened() -> None:
-    with start_agent("closed", secret=leasehold.Secret.generate()) as agent:
+    with start_agent("closed") as agent:
         assert ask(agent.serve_http("127.0.0.1:0"), "/v1/leases")[0] == 401
         assert ask(agent.serve_http("127.0.0.1:0", danger_open_reads=True), "/v1/leases")[0] == 200
 

@@ -59,7 +59,7 @@ def test_page_shows_holders_waiters_events_and_a_dead_member(page: Page, tmp_pat
     with ExitStack() as stack:
         cluster = LoopbackCluster(stack, tmp_path, Path(command_line()), 3)
         for index, address in enumerate(pages):
-            cluster.spawn_founder(index, "--http", address, "--ttl", "50s")
+            cluster.spawn_founder(index, "--http", address, "--danger-open-reads", "--ttl", "50s")
         cluster.wait_for_agents()
 
         run = ("run", "orders", "--as")
@@ -110,7 +110,8 @@ def test_page_says_how_safe_the_cluster_is_and_which_voters_must_return(page: Pa
         cluster = LoopbackCluster(stack, tmp_path, Path(command_line()), 4)
 
         def start(index: int) -> None:
-            flags = {0: ["--http", http], 3: ["--learner-only"]}.get(index, []) + ["--zone", f"rack-{index}"]
+            flags = {0: ["--http", http, "--danger-open-reads"], 3: ["--learner-only"]}.get(index, [])
+            flags += ["--zone", f"rack-{index}"]
             cluster.spawn_agent(index, "--founder", ",".join(cluster.addresses[:3]), *NO_BOOTSTRAP_WAIT, *flags)
 
         for index in range(4):

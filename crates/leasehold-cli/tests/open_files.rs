@@ -58,6 +58,7 @@ impl LimitedAgent {
         let dir = tempfile::tempdir().unwrap();
         let mut agent = leasehold_after(commands);
         agent.args(["agent", "--name", "a", "--listen", &address, "--founder", &address, "--http", &http]);
+        agent.arg("--danger-open-reads");
         let process =
             Process::spawn(agent.args(NO_EARLIER_CLUSTER).args(options).arg("--data-dir").arg(dir.path()));
         wait_for("the agent", || process.stdout().starts_with("ready ").then_some(()));

@@ -75,6 +75,16 @@ impl AgentBuilder {
         !self.discover.is_empty() || self.peers.iter().any(Peers::is_complete)
     }
 
+    /// Only TCP needs it: no other user reaches a network in this process, and mDNS and the program's network lead to other machines.
+    pub(super) async fn add_default_secret(&mut self) -> Result<(), ConfigFault> {
+        if self.uses_lan || !self.backends.is_tcp() {
+            return Ok(());
+        }
+        let own = self.listen.iter().chain(&self.advertise);
+        let addresses = own.chain(&self.founders).chain(&self.join).chain(&self.discover).cloned().collect();
+        self.backends.security.add_default_secret(addresses).await
+    }
+
     /// Checks all settings. The error also contains `tls_faults`.
     pub(super) fn check(
         mut self,
@@ -177,10 +187,6 @@ impl AgentBuilder {
         } else if !self.backends.security.is_tls() && self.backends.is_real_network() {
             if !self.backends.security.plaintext_anywhere && self.backends.streams.is_some() {
                 faults.push(ConfigFault::StreamNetworkWithoutTls);
-            } else if !self.backends.security.plaintext_anywhere {
-                let own = self.listen.iter().chain(&self.advertise);
-                let addresses = own.chain(&self.founders).chain(&self.join).chain(&self.discover);
-                faults.extend(config::plaintext_fault(addresses));
             }
             if !self.allowed.is_empty() || self.permissions.lists_certificates() {
                 faults.push(ConfigFault::AllowWithoutTls);

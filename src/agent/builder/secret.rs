@@ -8,7 +8,7 @@ impl AgentBuilder {
     ///
     /// Two other settings let a running cluster [move to a secret](crate::operations::tls#moving-to-a-secret). With
     /// [`tls`](Self::tls), the agent also works with peers that have only certificates. Otherwise, with
-    /// [`danger_plaintext`](Self::danger_plaintext), it also works with peers that have nothing, so it is not protected.
+    /// [`danger_plaintext`](Self::danger_plaintext), it also works with peers that use plaintext, so it is not protected.
     pub fn secret(mut self, secret: Secret) -> Self {
         self.backends.security.secret = Some(secret);
         self

@@ -9,33 +9,32 @@
 //! | `reserve-0` … | space for a start on a full disk |
 //! | `data/` | the agent's data directory |
 //! | `server.log` | the error with which the last server process has ended |
-//!
-//! Its place depends on the user database and the machine, and not on variables such as `HOME`: those differ between cron, a
-//! login shell and the programs that a desktop starts.
 
 use std::{
     fmt::Display,
-    fs::{self, DirBuilder, File, Permissions},
+    fs::{self, File},
     io::{self, Read as _, Write as _},
     os::unix::{
         ffi::OsStrExt as _,
-        fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _},
+        fs::{MetadataExt as _, OpenOptionsExt as _},
     },
     path::{Path, PathBuf},
 };
 
-use nix::unistd::{Uid, User, geteuid};
+use nix::unistd::{Uid, geteuid};
 
 use super::{claims::Claims, machine, reserve};
 use crate::{
     local::LocalError,
-    runtime::{self, file_system::is_granted},
+    runtime::{
+        self,
+        file_system::is_granted,
+        private_directory::{IN_HOME, check_owner, create_with_parents, home_of, make_private},
+    },
     transport::Secret,
     types::ClusterId,
 };
 
-/// The directories of a user's machines, below the home directory. Several machines may share that.
-const IN_HOME: &str = ".local/state/leasehold";
 /// Where release 0.1.8 had the directory of a user without a home directory.
 const WITHOUT_HOME: &str = "/var/tmp";
 pub(super) const DATA: &str = "data";
@@ -77,17 +76,6 @@ impl Endpoint {
             secret: secret.parse().ok()?,
             network: words.next().and_then(|network| network.parse().ok()),
         })
-    }
-}
-
-/// The home directory, if it exists and belongs to the user. One that can't be read now is an error: in another place, the user would
-/// have a second cluster.
-fn home_of(uid: Uid) -> io::Result<Option<PathBuf>> {
-    let Some(User { dir, .. }) = User::from_uid(uid)? else { return Ok(None) };
-    match fs::metadata(&dir) {
-        Ok(found) if found.uid() == uid.as_raw() => dir.canonicalize().map(Some),
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        Ok(_) | Err(_) => Ok(None),
     }
 }
 
@@ -253,34 +241,4 @@ impl Directory {
 
 fn fault(path: &Path, detail: impl Display) -> LocalError {
     LocalError::Directory { path: path.to_owned(), detail: detail.to_string() }
-}
-
-fn create_with_parents(path: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(path)
-}
-
-/// Creates the directory if it is missing, and keeps other users out.
-fn make_private(path: &Path) -> io::Result<()> {
-    create_with_parents(path)?;
-    // Another user's link could lead to any directory of this one.
-    check_owner(&fs::symlink_metadata(path)?)?;
-    let found = fs::metadata(path)?;
-    check_owner(&found)?;
-    if found.mode() & 0o002 != 0 {
-        return Err(io::Error::other("every user may write to it; delete it, or choose another directory"));
-    }
-    if found.mode() & 0o077 != 0 {
-        fs::set_permissions(path, Permissions::from_mode(0o700))?;
-    }
-    Ok(())
-}
-
-fn check_owner(found: &fs::Metadata) -> io::Result<()> {
-    let (owner, own) = (found.uid(), geteuid().as_raw());
-    if owner == own {
-        return Ok(());
-    }
-    Err(io::Error::other(format!(
-        "it belongs to user {owner}, and this is user {own}; have it deleted, or choose another directory"
-    )))
 }

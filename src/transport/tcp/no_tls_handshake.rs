@@ -4,7 +4,7 @@ use super::{
     super::{
         Role,
         error::{AcceptError, NotSentReason},
-        security::PeerIdentity,
+        security::{PeerIdentity, Security},
         tls::Tls,
     },
     stream::{PeerCertificate, Stream},
@@ -39,7 +39,7 @@ pub(super) async fn connect(
     tls: &Tls,
     _: Stream,
     _: Role,
-    _: bool,
+    _: &Security,
 ) -> Result<Option<(Stream, PeerCertificate)>, NotSentReason> {
     match *tls {}
 }

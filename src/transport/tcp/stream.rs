@@ -29,7 +29,7 @@ use crate::{
 /// The first byte of a TLS handshake.
 const TLS_HANDSHAKE: u8 = 22;
 
-const ONLY_CALLER_USES_TLS: &str = "the caller speaks TLS, this agent does not; give that agent the secret (AgentBuilder::secret) or certificates (AgentBuilder::tls), or give the caller none";
+const ONLY_CALLER_USES_TLS: &str = "the caller speaks TLS, this agent does not; give both the same secret (AgentBuilder::secret) or certificates (AgentBuilder::tls), or let the caller permit plaintext, too (AgentBuilder::danger_plaintext)";
 const ONLY_AGENT_USES_TLS: &str =
     "this agent speaks TLS, the caller does not; give the caller the secret, a ticket or certificates";
 
@@ -142,13 +142,23 @@ pub(super) async fn connect(
         }
         return Ok((stream, PeerCertificate(None)));
     };
-    if let Some(encrypted) =
-        tls_handshake::connect(tls, stream, role, security.also_speaks_plaintext()).await?
-    {
+    if let Some(encrypted) = tls_handshake::connect(tls, stream, role, security).await? {
         return Ok(encrypted);
     }
 
     let unreachable = |error: std::io::Error| NotSentReason::Unreachable { detail: error.to_string() };
     let stream: Stream = network.dial(host).await.map_err(unreachable)?;
     Ok((stream, PeerCertificate(None)))
+}
+
+/// The remedy for a caller that lacks the credentials of the agent.
+pub(super) fn advise_credentials(own: Role) -> &'static str {
+    match own {
+        Role::Member => {
+            "give this agent the cluster's secret (AgentBuilder::secret), or certificates (AgentBuilder::tls)"
+        }
+        _ => {
+            "give this client the cluster's secret (ClientBuilder::secret), a ticket (Client::from_ticket), or certificates (ClientBuilder::tls)"
+        }
+    }
 }

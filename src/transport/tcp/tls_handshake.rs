@@ -17,11 +17,11 @@ use super::{
         error::{AcceptError, NotSentReason},
         framed::until_next_multiple,
         handshake::MAGIC,
-        security::PeerIdentity,
+        security::{PeerIdentity, Security},
         tls::{self, ALPN, Certificate, ConnectionSide, Credentials, Tls},
     },
     first_byte::FirstByte,
-    stream::{ByteStream, PeerCertificate, Reader, Stream, Writer},
+    stream::{ByteStream, PeerCertificate, Reader, Stream, Writer, advise_credentials},
 };
 use crate::{
     runtime::{
@@ -230,12 +230,12 @@ fn is_tls_error(error: &io::Error) -> bool {
 
 /// Makes the handshake as the caller. That of a member doesn't wait behind those of clients, because all their renewals may need it.
 ///
-/// With `permits_plaintext`, an answer that is not TLS gives `None`, and no error.
+/// If this side also speaks plaintext, an answer that is not TLS gives `None`, and no error.
 pub(super) async fn connect(
     tls: &Tls,
     stream: Stream,
     role: Role,
-    permits_plaintext: bool,
+    security: &Security,
 ) -> Result<Option<(Stream, PeerCertificate)>, NotSentReason> {
     let refused = |detail| NotSentReason::Tls { detail };
     // The files may have been renewed at the last moment.
@@ -260,7 +260,7 @@ pub(super) async fn connect(
         Err(error) => {
             reload_after_failure(tls);
             let has_no_tls = tls::has_answered_without_tls(&error);
-            if has_no_tls && permits_plaintext {
+            if has_no_tls && security.also_speaks_plaintext() {
                 return Ok(None);
             }
 
@@ -269,10 +269,21 @@ pub(super) async fn connect(
                 return Err(refused(OTHER_PROTOCOL.to_owned()));
             }
 
+            if security.has_default_secret && tls::has_other_authority(&error) {
+                return Err(refused(describe_missing_credentials(role)));
+            }
+
             let detail = tls::describe_connect_error(&error);
             Err(if is_tls_error(&error) { refused(detail) } else { NotSentReason::Handshake { detail } })
         }
     }
+}
+
+fn describe_missing_credentials(own: Role) -> String {
+    format!(
+        "it doesn't have the default secret, which only processes with the same user and LEASEHOLD_LOCAL_DIR share; {}",
+        advise_credentials(own)
+    )
 }
 
 /// Reads the files again after a failed handshake: new certificates may be there already.

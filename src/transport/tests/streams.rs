@@ -103,5 +103,5 @@ async fn address_that_looks_like_loopback_permits_no_plaintext() {
     let settings = TcpSettings { security: Security::default(), ..settings(&pipes.network()) };
     let caller = TcpTransport::caller(fixed_identity(client()), settings);
     let reason = not_sent_reason(echo(&caller, &peer_of(&*server)).await).to_string();
-    assert!(reason.contains("no certificates"), "{reason}");
+    assert!(reason.contains("no credentials"), "{reason}");
 }

@@ -6,7 +6,7 @@ use rustls::{AlertDescription, CertificateError, Error};
 
 use super::{super::error::AcceptError, Certificate};
 
-const ONLY_THIS_SIDE_USES_TLS: &str = "the other side does not use TLS, this side does; give that agent the secret (AgentBuilder::secret) or certificates (AgentBuilder::tls), or give this side none";
+const ONLY_THIS_SIDE_USES_TLS: &str = "the other side does not use TLS, this side does; give both the same secret (AgentBuilder::secret) or certificates (AgentBuilder::tls), or let this side permit plaintext, too (AgentBuilder::danger_plaintext)";
 
 /// A handshake doesn't tell whether the two belong together. With the real secret, a rehearsed recovery could replace the cluster.
 const OTHER_AUTHORITY: &str = "the two sides have different secrets or authorities; keep them different if one side is a rehearsed \
@@ -20,6 +20,14 @@ const HAS_EXPIRED: &str = "has expired (or an intermediate one has, or a clock i
 /// Whether the caller's handshake has failed because the other side doesn't speak TLS.
 pub(in super::super) fn has_answered_without_tls(error: &io::Error) -> bool {
     matches!(rustls_error(error), Some(Error::InvalidMessage(_)))
+}
+
+/// Whether the caller's handshake has failed because the other side has another secret or authority.
+pub(in super::super) fn has_other_authority(error: &io::Error) -> bool {
+    matches!(
+        rustls_error(error),
+        Some(Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature))
+    )
 }
 
 /// Describes an error of the caller.

@@ -51,7 +51,9 @@ pub use self::{certificate::Certificate, secret::Secret, ticket::Ticket};
 pub(super) use self::{
     certificate::identity_of,
     credentials::{ALPN, ConnectionSide, Credentials, member_host},
-    handshake_errors::{describe_accept_error, describe_connect_error, has_answered_without_tls},
+    handshake_errors::{
+        describe_accept_error, describe_connect_error, has_answered_without_tls, has_other_authority,
+    },
 };
 use self::{
     credentials::OwnCertificate,

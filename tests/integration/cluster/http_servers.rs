@@ -27,7 +27,6 @@ use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::fixture::{Cluster, simulate_time, with_timeout};
-use crate::recorded_log::RecordedLog;
 
 const TOKEN: &str = "0123456789abcdef0123";
 
@@ -190,22 +189,21 @@ async fn status_of_read(router: &Router, path: &str, caller: Option<&str>, has_t
 }
 
 #[tokio::test]
-async fn mounted_router_lets_strangers_read_only_without_credentials_or_on_request() {
+async fn mounted_router_lets_strangers_read_only_on_request() {
     simulate_time();
     let cluster = Cluster::start_in_process(1).await;
     let api = || HttpApi::new(&cluster.agents[0]).metrics(String::new);
-    let log = RecordedLog::start();
-    for (api, caller, status, metrics_status, warnings) in [
-        (api().token(TOKEN), Some("192.0.2.1"), 401, 401, 0),
-        (api().token(TOKEN), Some("2001:db8::1"), 401, 401, 0),
-        (api().token(TOKEN), Some("127.0.0.1"), 401, 200, 0),
-        (api().token(TOKEN), Some("::ffff:127.0.0.1"), 401, 200, 0),
-        (api().token(TOKEN), None, 401, 401, 0),
-        (api().token(TOKEN).protect_reads(), Some("127.0.0.1"), 401, 401, 0),
-        (api().token(TOKEN).danger_open_reads(), Some("192.0.2.1"), 200, 200, 0),
-        (api(), Some("192.0.2.1"), 401, 401, 0),
-        (api(), Some("127.0.0.1"), 200, 200, 0),
-        (api(), None, 200, 200, 1),
+    for (api, caller, status, metrics_status) in [
+        (api().token(TOKEN), Some("192.0.2.1"), 401, 401),
+        (api().token(TOKEN), Some("2001:db8::1"), 401, 401),
+        (api().token(TOKEN), Some("127.0.0.1"), 401, 200),
+        (api().token(TOKEN), Some("::ffff:127.0.0.1"), 401, 200),
+        (api().token(TOKEN), None, 401, 401),
+        (api().token(TOKEN).protect_reads(), Some("127.0.0.1"), 401, 401),
+        (api().token(TOKEN).danger_open_reads(), Some("192.0.2.1"), 200, 200),
+        (api(), Some("192.0.2.1"), 401, 401),
+        (api(), Some("127.0.0.1"), 401, 200),
+        (api(), None, 401, 401),
     ] {
         let router = Router::new().nest("/leasehold", api.router());
         for (path, status) in [
@@ -217,7 +215,6 @@ async fn mounted_router_lets_strangers_read_only_without_credentials_or_on_reque
         ] {
             assert_eq!(status_of_read(&router, path, caller, false).await, status, "{caller:?} {path}");
         }
-        log.assert_warnings(&["HttpApi::token"][..warnings]);
     }
 
     // A bearer token in the permissions counts, too.

@@ -26,7 +26,7 @@ const OTHER_VERSION: u8 = 3;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn caller_with_another_protocol_version_is_refused() {
-    let mut cluster = Cluster::start_durable(1).await;
+    let mut cluster = Cluster::new_durable(1).start_with(|_, builder| builder.danger_plaintext()).await;
     for version in [OTHER_VERSION] {
         let mut stream = TcpStream::connect(&cluster.addresses[0]).await.unwrap();
         stream.write_all(&golden("transport/hello_member_request")).await.unwrap();
@@ -71,10 +71,14 @@ async fn connect_error_names_the_protocol_version_of_the_other_agent() {
             ("transport/welcome", format!("format version {version}, which was not offered")),
         ] {
             let (address, listening) = start_other_version(answer).await;
-            let client = Client::builder("c").agents([&address]).connect_within(Duration::from_secs(1));
+            let client = Client::builder("c")
+                .danger_plaintext()
+                .agents([&address])
+                .connect_within(Duration::from_secs(1));
             let refused = with_timeout("the client's error", client.connect()).await.unwrap_err().to_string();
             assert!(refused.contains(&message), "{message:?} is missing: {refused}");
             let builder = Agent::builder("j")
+                .danger_plaintext()
                 .listen(free_addresses(1).remove(0))
                 .join([&address])
                 .learner_only(true)

@@ -18,6 +18,7 @@ impl Client for Leasehold {
     async fn connect(node: &Node) -> Result<Self> {
         let founders: Vec<String> = node.addresses.iter().map(|it| it.replication.to_string()).collect();
         let mut builder = Agent::builder(format!("agent-{}", node.at))
+            .danger_plaintext()
             .listen(&founders[node.at])
             .founders(founders.clone())
             .start_within(Duration::from_secs(45));

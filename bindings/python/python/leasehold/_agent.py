@@ -150,10 +150,11 @@ class Agent(Cluster):
     - `danger_holders_gone`: skips the bootstrap wait. You vouch that no lease of an earlier cluster is held whenever
       this agent forms a new one. For tests; it needs `data_dir`.
     - `start_within`: after how many seconds the start fails. Without it, the agent waits for the others.
-    - `tls`: certificates instead of the secret. Without either, every address must be on this machine.
+    - `tls`: certificates instead of the secret. Without either, every address must be on loopback, and only
+      this user's processes can connect.
     - `allow_members`, `allow_clients`, `allow_readers`: the names that may connect. The default is every certificate.
       An empty list is refused.
-    - `danger_plaintext`: allows other addresses without encryption. Only for fully trusted networks.
+    - `danger_plaintext`: uses no encryption, on any address. Only if you trust the network, and all of its users.
     """
 
     def __init__(
@@ -243,9 +244,8 @@ class Agent(Cluster):
         The port answers in the background until the agent is closed, also while the agent waits for the others. The
         metrics are those of the whole process, so monitor one agent in each process.
 
-        If the agent has a secret, certificates or a bearer token, requests need a bearer token or a certificate, also
-        to read. The probes are open, and so is `/metrics` on loopback. On a loopback address there is no TLS. Other
-        addresses use the agent's secret or certificates.
+        Requests need a bearer token or a certificate, also to read. The probes are open, and so is `/metrics` on
+        loopback. On a loopback address there is no TLS. Other addresses use the agent's secret or certificates.
 
         - `token`: the bearer token, of at least 16 characters. It permits to read, acquire and release every lease.
           It is also the password of the dashboard.

@@ -130,8 +130,9 @@ def connect(
     - `connect_within`: after how many seconds the call raises `Unavailable`.
     - `secret`, `secret_file`: the secret of the cluster, which gives all rights.
     - `ticket`, `ticket_file`: instead of the secret, a ticket, which gives the rights of its role.
-    - `tls`: instead of these, certificates. Without any of them, every address must be on this machine.
-    - `danger_plaintext`: allows other addresses without encryption. Only for fully trusted networks.
+    - `tls`: instead of these, certificates. Without any of them, every address must be on loopback, and the agents
+      must belong to this user.
+    - `danger_plaintext`: uses no encryption, on any address. Only if you trust the network, and all of its users.
     - `cluster_name`: the client connects only to agents that have this one. The default is the one in the ticket.
     - `peers`: beside or instead of `agents`, lists of `Peers` that the program keeps current. They need `cluster_name`.
     - `lan`: beside or instead of `agents`, mDNS finds agents that have `lan`, too. A ticket can also say so.

@@ -46,9 +46,8 @@ Variables: each flag has one, shown above. That of a flag without a value is
 true or false.
 
 HTTP: --http answers /livez, /readyz, /metrics and, for leases, the paths that
-/v1/openapi.json describes. To change something, a request needs the header
-`Authorization: Bearer TOKEN`. If the agent has TLS, permissions or a token,
-reading needs a token, too; a browser asks for it as a password. The probes are
+/v1/openapi.json describes. A request needs the header `Authorization: Bearer
+TOKEN`, also to read; a browser asks for the token as a password. The probes are
 open, and so is /metrics on loopback. On loopback there is no TLS. On other
 addresses, the port uses the agent's certificates, and a certificate of the
 cluster can replace the token.

@@ -66,9 +66,9 @@ pub(crate) struct TlsArgs {
     /// TLS: this process's private key
     #[arg(long, env = "LEASEHOLD_TLS_KEY", value_name = "FILE", help_heading = SECURITY)]
     pub(crate) tls_key: Option<PathBuf>,
-    /// Dangerous: connect to other machines without TLS
+    /// Dangerous: use no TLS, on any address
     ///
-    /// Only for fully trusted networks. With a secret, the process uses TLS where it can, but also talks to others without TLS, and
+    /// Only if you trust the network, and every user of its machines. With a secret, the process uses TLS where it can, but also talks to others without TLS, and
     /// warns at its start. With certificates or lists of permitted names, it always insists on TLS
     #[arg(long, env = "LEASEHOLD_DANGER_PLAINTEXT", help_heading = SECURITY, hide_short_help = true)]
     pub(crate) danger_plaintext: bool,

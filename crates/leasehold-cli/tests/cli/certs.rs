@@ -242,7 +242,7 @@ fn mistakes_in_the_permissions_are_explained() {
         ("[client.a]\nread = [\"*\"]", "--tls-ca"),
     ] {
         fs::write(&file, text).unwrap();
-        fail(&agent, 2, &[expected]);
+        fail(&[&agent[..], &["--danger-plaintext"]].concat(), 2, &[expected]);
     }
 }
 
@@ -253,7 +253,7 @@ fn an_agent_without_certificates_refuses_other_machines() {
     let args = |more: &[&'static str]| [&agent[..], more].concat();
     fail(&args(&["--listen", "0.0.0.0:0"]), 2, &["0.0.0.0:0", "--tls-ca", "--danger-plaintext"]);
     fail(&["status", "--connect", "10.255.255.1:7101"], 2, &["10.255.255.1:7101", "--danger-plaintext"]);
-    let allow = [&agent[..], &["--listen", &own, "--allow-client", "x"]].concat();
+    let allow = [&agent[..], &["--listen", &own, "--danger-plaintext", "--allow-client", "x"]].concat();
     fail(&allow, 2, &["--tls-ca, --tls-cert and --tls-key"]);
 
     let port = own.rsplit_once(':').unwrap().1;

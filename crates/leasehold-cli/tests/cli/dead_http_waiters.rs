@@ -49,7 +49,7 @@ fn dead_waiters_leave_the_queue_while_an_earlier_request_is_still_open() {
     };
     let wait_for_waiters = |count: u64| {
         wait_for(format!("{count} waiters"), || {
-            let query = leasehold(&["holder", "orders", "--connect", AGENT, "--json"]);
+            let query = leasehold(&["holder", "orders", "--connect", AGENT, "--danger-plaintext", "--json"]);
             let report = json_lines(&Process::spawn(&mut network.on_host(0, &query)).wait().stdout).remove(0);
             (report["held"] == true && report["waiters"] == count).then_some(())
         });

@@ -113,6 +113,7 @@ fn agent_starts_after_root_has_worked_on_its_directory() {
     let start_and_stop = || {
         let mut agent = command(&program);
         agent.args(["agent", "--name", "a", "--listen", &address, "--founder", &address, "--data-dir", "a"]);
+        agent.env("LEASEHOLD_SECRET", crate::replicas::new_secret());
         let agent = Process::spawn(agent.args(NO_EARLIER_CLUSTER).current_dir(&parent).uid(USER).gid(USER));
         wait_for("the agent", || agent.stdout().starts_with("ready ").then_some(()));
         stop(agent);

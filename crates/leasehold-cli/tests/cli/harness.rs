@@ -51,7 +51,19 @@ pub(crate) fn command(program: impl AsRef<OsStr>) -> Command {
             command.env_remove(name);
         }
     }
+    command.env("LEASEHOLD_LOCAL_DIR", private_directory());
     command
+}
+
+/// The directory with the default secret, which the clients in this process use, too.
+fn private_directory() -> PathBuf {
+    let chosen = std::env::var_os("LEASEHOLD_LOCAL_DIR");
+    chosen.unwrap_or_else(|| panic!("run the tests with cargo, or set LEASEHOLD_LOCAL_DIR")).into()
+}
+
+/// For a process of another user or directory. An agent must have created it.
+pub(crate) fn default_secret() -> String {
+    fs::read_to_string(private_directory().join("default-secret")).unwrap()
 }
 
 /// Gives ignored signals their default action back in the processes that the tests start. Signals are ignored under

@@ -210,7 +210,7 @@ fn metrics_follow_a_holder_a_waiter_and_an_expiry() {
 }
 
 #[test]
-fn agent_with_any_credentials_lets_no_stranger_read() {
+fn agent_lets_no_stranger_read() {
     const TOKEN: &str = "0123456789abcdef";
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("secret"), crate::replicas::new_secret()).unwrap();
@@ -220,7 +220,8 @@ fn agent_with_any_credentials_lets_no_stranger_read() {
 
     // The statuses of a read without the token, of one with it, and of an acquire that has the token and no body.
     for (flags, expected) in [
-        ("", [200, 200, 403]),
+        ("", [401, 401, 401]),
+        ("--danger-open-reads", [200, 200, 403]),
         ("--secret-file secret", [401, 401, 401]),
         ("--permissions permissions", [401, 401, 401]),
         ("--http-token-file token", [401, 200, 400]),

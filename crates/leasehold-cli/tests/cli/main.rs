@@ -17,6 +17,7 @@ mod config_file;
 mod copied_directories;
 mod crashed_holder;
 mod dead_http_waiters;
+mod default_secret;
 mod disaster_recovery;
 mod documented_commands;
 #[cfg(target_os = "linux")]

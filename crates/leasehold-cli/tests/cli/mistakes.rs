@@ -252,7 +252,7 @@ fn http_port_as_the_address_of_an_agent() {
     let _agent = shell.start_agent("--http $B");
     shell.check("http_port", "leases --connect $B");
     shell.secret = None;
-    shell.check("http_port_without_secret", "leases --connect $B");
+    shell.check("http_port_without_secret", "leases --connect $B --danger-plaintext");
 }
 
 #[test]

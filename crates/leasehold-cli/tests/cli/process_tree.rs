@@ -14,7 +14,10 @@ use std::{
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 
 use crate::{
-    harness::{LONG_TTL, Process, SHORT_TTL, command, is_alive, pause, proc_stat, report_skipped, wait_for},
+    harness::{
+        LONG_TTL, Process, SHORT_TTL, command, default_secret, is_alive, pause, proc_stat, report_skipped,
+        wait_for,
+    },
     single_agent::SingleAgent,
 };
 
@@ -133,6 +136,7 @@ fn check_process_of_another_user(is_hidden: bool) {
     command.args(["-c", if is_hidden { &hidden } else { as_nobody }, "sh"]);
     command.arg(env!("CARGO_BIN_EXE_leasehold")).args(run);
     command.env("LEASEHOLD_CONNECT", &agent.address).env("PROGRAM", &program).env("FILE", &file);
+    command.env("LEASEHOLD_SECRET", default_secret());
 
     // `run` keeps the lease beyond its ttl, until the process has ended.
     let _ = fs::remove_file(&file);

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use crate::{
     harness::{
-        Cluster, LONG_TTL, NO_EARLIER_CLUSTER, Output, Process, free_addresses, json_lines, leasehold,
-        wait_for,
+        Cluster, LONG_TTL, NO_EARLIER_CLUSTER, Output, Process, default_secret, free_addresses, json_lines,
+        leasehold, wait_for,
     },
     http::{get, metric},
     replicas::{Replicas, stop},
@@ -231,7 +231,8 @@ fn dead_agent_has_one_row_although_it_is_given_by_its_host_name() {
     cluster.kill(2);
 
     let output = wait_for("a leader", || {
-        let output = cluster.output(&["status", "--json", "--danger-plaintext", "--connect", &names]);
+        let mut status = leasehold(&["status", "--json", "--connect", &names]);
+        let output = Process::spawn(status.env("LEASEHOLD_SECRET", default_secret())).wait();
         (output.code == 0).then_some(output)
     });
     let rows = json_lines(&output.stdout);

@@ -96,7 +96,9 @@ fn http_repeats_a_wrong_parameter() {
     let [address, http] = free_addresses();
     let args = ["agent", "--name", "a", "--listen", &address, "--founder", &address, "--http", &http];
     let dir = tempfile::tempdir().unwrap();
-    let agent = Process::spawn(leasehold(&args).args(NO_EARLIER_CLUSTER).arg("--data-dir").arg(dir.path()));
+    let mut agent = leasehold(&args);
+    agent.args(NO_EARLIER_CLUSTER).args(["--danger-open-reads", "--data-dir"]).arg(dir.path());
+    let agent = Process::spawn(&mut agent);
     wait_for("the agent", || agent.stdout().find("ready"));
 
     let (status, problem) = get(&http, "/v1/leases?Client::join=1");

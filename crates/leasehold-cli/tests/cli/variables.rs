@@ -3,7 +3,7 @@
 use std::fs;
 
 use crate::{
-    harness::{Process, free_addresses, json_lines, leasehold},
+    harness::{Process, default_secret, free_addresses, json_lines, leasehold},
     replicas::{first_line, new_secret, output, printed, ready},
     single_agent::SingleAgent,
 };
@@ -162,5 +162,6 @@ fn variable_of_the_replicas_precedes_local_in_the_file() {
     fs::write(agent.path("config.toml"), "local = true").unwrap();
     let mut status = leasehold(&["status", "--config"]);
     status.arg(agent.path("config.toml")).env("LEASEHOLD_LOCAL_DIR", agent.path("local"));
+    status.env("LEASEHOLD_SECRET", default_secret());
     assert!(printed(status.env("LEASEHOLD_DISCOVER", &agent.address)).contains(&agent.address));
 }

@@ -16,6 +16,12 @@ pub mod elections {
     pub use crate::lease::{Leader, Leadership, Observer, WorkResult};
 }
 
+/// The loop of a singleton, for the CLI and the Python package.
+#[doc(hidden)]
+pub mod loops {
+    pub use crate::lease::{TermEnd, Terms};
+}
+
 /// Workers that divide the shards of a group among themselves. See [`ClusterHandle::shards`](crate::ClusterHandle::shards).
 pub mod shards {
     pub use crate::lease::{Shard, ShardRequest, ShardWorker, WorkerInfo, shard_of};

@@ -79,6 +79,8 @@ fn client_leaves_an_agent_that_is_full_because_it_is_cut_off() {
         join_all((0..3).map(|agent| sim.ready(agent))).await;
         let leader = find_leader(&sim).await;
         let follower = (leader + 1) % 3;
+        // An agent allows for its measured round trips, and those of its start are long.
+        sim.sleep(10 * S).await;
         let modest = client_of(&sim, "modest", &[follower, leader]).await;
         for other in [leader, (leader + 2) % 3] {
             sim.nemesis(NemesisOp::Cut { from: follower, to: other });
@@ -88,7 +90,10 @@ fn client_leaves_an_agent_that_is_full_because_it_is_cut_off() {
         sim.sleep(S / 10).await;
         let began = sim.now();
         let _ = modest.acquire("free").await.unwrap();
-        assert!(sim.now() - began < 2 * S, "{:?}", sim.now() - began);
+        sim.now() - began
     };
-    Sim::builder().agents(3).spares(1).run(script).unwrap();
+    let times = Vec::from_iter(
+        (0..8).map(|seed| Sim::builder().seed(seed).agents(3).spares(1).run(script).unwrap().value),
+    );
+    assert!(times.iter().all(|time| *time < 2 * S), "{times:?}");
 }

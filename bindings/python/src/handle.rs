@@ -8,10 +8,11 @@ use std::{
 };
 
 use leasehold::{
-    Agent, ClusterHandle, TermEnd, Token,
+    Agent, ClusterHandle, Token,
     diagnostics::{Diagnostic, SettingNames},
     errors::ReadError,
     leases::{HolderInfo, LeaseRequest, Mode, Name, WaiterInfo, Waiters},
+    loops::{self, TermEnd},
     members::MemberReport,
 };
 use pyo3::{exceptions::PyValueError, prelude::*};
@@ -112,7 +113,7 @@ impl AcquireOptions {
 /// What a singleton remembers between its terms.
 #[pyclass(frozen, from_py_object, module = "leasehold._native")]
 #[derive(Clone, Default)]
-pub(crate) struct Terms(Arc<tokio::sync::Mutex<leasehold::Terms>>);
+pub(crate) struct Terms(Arc<tokio::sync::Mutex<loops::Terms>>);
 
 #[pymethods]
 impl Terms {

@@ -44,6 +44,9 @@ mod test_cluster;
 mod waiter_tests;
 mod watch;
 
+#[cfg(feature = "program")]
+use leasehold_cli as _;
+
 /// See `python/leasehold/_native.pyi`.
 ///
 /// It needs the GIL: that orders a fork, changes of the environment, and the bookkeeping of the other half.

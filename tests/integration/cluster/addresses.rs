@@ -62,12 +62,12 @@ async fn voter_keeps_its_vote_when_another_member_takes_its_address() {
     let own = free_addresses(1).remove(0);
     let spare = |address: &str| {
         let agent = Agent::builder("spare").listen(address).join(cluster.list_with(address));
-        agent.timing(cluster.timing).data_dir(spare_dir.path().join("spare"))
+        // Otherwise it would rightly take the vote of an agent that has announced its stop.
+        agent.learner_only(true).timing(cluster.timing).data_dir(spare_dir.path().join("spare"))
     };
     let learner = with_timeout("the learner to join", spare(&own).start()).await.unwrap();
     let follower = cluster.followers().await[0];
     let (voter, address) = (cluster.agents[follower].status().node, cluster.addresses[follower].clone());
-    // In this order, so that no learner can take the vote.
     for agent in [&learner, &cluster.agents[follower]] {
         agent.shutdown().await;
     }

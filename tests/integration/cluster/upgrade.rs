@@ -186,9 +186,13 @@ async fn leadership_is_transferred_at_once_although_a_voter_is_unreachable() {
         cluster.isolate(isolated);
         tokio::time::sleep(Duration::from_millis(2_500)).await;
         let start = tokio::time::Instant::now();
-        cluster.agents[leader].shutdown().await;
-        cluster.leader_among(&others).await;
-        assert!(start.elapsed() < Duration::from_millis(1_500), "{:?}", start.elapsed());
+        // The shutdown goes on after the transfer, until the agent has left.
+        let transfer = async {
+            cluster.leader_among(&others).await;
+            start.elapsed()
+        };
+        let (took, ()) = tokio::join!(transfer, cluster.agents[leader].shutdown());
+        assert!(took < Duration::from_millis(1_500), "{took:?}");
         cluster.rejoin(isolated);
         cluster.agents[leader] =
             with_timeout("the learner to return", cluster.builder(leader).start()).await.unwrap();

@@ -34,10 +34,9 @@ if the cluster survives fewer failures than --expect or --voters-min implies,
 or if the answering agents show that it has data directories, but would not
 survive a power cut. It warns if the loss of one of several zones would stop the
 cluster. It promises the opposite only if all voters have --zone, and then names
-the zones with their votes. With mixed storage, it names the absent durable
-agents that the cluster waits for, and warns if the agents in memory could
-bootstrap alone. It also shows the time left of a bootstrap wait. None of these
-changes the exit code.
+the zones with their votes. It warns of a failing query for DNS records, which
+would block the next bootstrap. It also shows the time left of a bootstrap wait.
+None of these changes the exit code.
 Without a quorum, it names the voters that must return, as far as the answering
 agents know; those agents may only be cut off.
 
@@ -66,7 +65,7 @@ waiters, memory_used and memory_budget (in bytes; see `memory-budget`), durable,
 stopped (the reason, or null), ttl_ms, certificate_expires (null without TLS,
 and for an agent of another cluster), slowdowns, direct (false if another agent
 has asked it), survives_zone_loss (null if unknown, or with one zone),
-zone_votes (the reachable votes of each zone), warnings (of zones, mixed storage
+zone_votes (the reachable votes of each zone), warnings (of zones, name lookups
 and a second cluster), and grants, grants_in_ms, failure_tolerance and
 expected_failure_tolerance (all four null without a quorum).
 Otherwise: detail, waiting_for, member (with its name, and voter). Fencing

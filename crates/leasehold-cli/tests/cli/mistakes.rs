@@ -239,10 +239,11 @@ fn disaster_recovery_is_advised_only_when_the_data_of_a_majority_is_gone() {
         cluster.wipe(index);
         cluster.spawn_agent(index);
     }
-    wait_for("both empty agents", || {
-        (shell.spawn("status --connect $A").wait().stderr.contains("disaster-recovery")).then_some(())
+    wait_for("the advice of both empty agents", || {
+        let status = shell.spawn("status --connect $A").wait();
+        (status.code == 1 && status.stdout.matches("see `leasehold disaster-recovery --help`").count() == 2)
+            .then_some(())
     });
-    shell.check("majority_has_lost_its_data", "status --connect $A");
 }
 
 #[test]

@@ -194,31 +194,6 @@ fn agent_in_memory_says_why_it_does_not_vote_beside_data_directories() {
 }
 
 #[test]
-fn stopped_server_that_keeps_its_vote_is_named_until_it_is_removed() {
-    let addresses = free_addresses::<3>();
-    let replicas = Replicas::at(&addresses);
-    let dir = tempfile::tempdir().unwrap();
-    let start = |n: usize, flags: &[&str]| {
-        let args = ["agent", "--name", ["a", "b", "c"][n], "--listen", &addresses[n], "--voters-min", "3"];
-        Process::spawn(
-            replicas.command(&args).args(["--expect", "3", "--ttl-max", "2s"]).args(flags).current_dir(&dir),
-        )
-    };
-    let server = start(0, &["--data-dir", "a"]);
-    let _others = [start(1, &["--data-dir", "b"]), start(2, &["--data-dir", "c"])];
-    assert_prints(&replicas.output(&WAIT), 0, "3 of 3 voters");
-
-    server.signal(Signal::TERM);
-    server.wait().assert(0, &["a majority of the last voters must return"]);
-    let says = |text: &str| replicas.output(&["status"]).stdout.contains(text).then_some(());
-    wait_for("the kept vote", || says("\n! a has stopped, and keeps its vote"));
-
-    // The leader counts a member as reachable for a moment after its end.
-    wait_for("the removal", || (replicas.output(&["remove", "a"]).code == 0).then_some(()));
-    wait_for("the end of the warning", || says("keeps its vote").is_none().then_some(()));
-}
-
-#[test]
 fn dead_agent_has_one_row_although_it_is_given_by_its_host_name() {
     let mut cluster = Cluster::start(LONG_TTL);
     let [stranger] = free_addresses();

@@ -3,10 +3,11 @@
 use std::{convert::identity, future::pending, mem::DropGuard, sync::Arc, time::Duration};
 
 use leasehold::{
-    Client, Lease, Terms,
+    Client, Lease,
     diagnostics::{Diagnose as _, Diagnostic, find_other_total},
     errors::AcquireError,
     leases::{LeaseRequest, Mode, RunInfo},
+    loops::Terms,
 };
 use tokio::sync::Notify;
 

@@ -74,7 +74,11 @@ use std::{
 };
 
 use leasehold::{
-    Client, Lease, TermEnd, Terms, diagnostics::Diagnostic, errors::AcquireError, leases::Released,
+    Client, Lease,
+    diagnostics::Diagnostic,
+    errors::AcquireError,
+    leases::Released,
+    loops::{TermEnd, Terms},
 };
 use rustix::process::{Signal, geteuid};
 

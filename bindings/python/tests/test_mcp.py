@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import random
 import subprocess
 from collections.abc import AsyncIterator
@@ -55,7 +56,9 @@ class AiAgent:
 async def serve(*arguments: str) -> AsyncIterator[AiAgent]:
     from mcp import Client, StdioServerParameters
 
-    async with Client(StdioServerParameters(command=command_line(), args=["mcp", *arguments])) as client:
+    # The client passes on only a few variables, and this one has the default secret of the tests.
+    env = {"LEASEHOLD_LOCAL_DIR": os.environ["LEASEHOLD_LOCAL_DIR"]}
+    async with Client(StdioServerParameters(command=command_line(), args=["mcp", *arguments], env=env)) as client:
         yield AiAgent(client)
 
 

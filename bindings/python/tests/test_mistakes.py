@@ -39,8 +39,8 @@ def test_agent_without_settings_names_arguments_or_variables() -> None:
 def test_client_without_the_secret_names_what_its_constructor_reads() -> None:
     [address] = free_addresses(1)
     text = (
-        f"can't connect to {address}: the agent there rejected the connection (TLS)\n"
-        "  it speaks TLS, and this side does not\n"
+        f"can't connect to {address}: no TLS connection\n"
+        "  it doesn't have the default secret, which only processes with the same user and LEASEHOLD_LOCAL_DIR share\n"
         "help: give this client the cluster's secret ({}), a ticket ({}), or certificates ({})"
     )
     agent = leasehold.Agent(discover=address, secret=leasehold.Secret.generate())

@@ -229,7 +229,7 @@ def test_log_of_the_agent_reaches_a_worker_without_false_alarms(fleet: Fleet, ca
 
         def is_refused_without_tls() -> bool:
             with pytest.raises(leasehold.Error):
-                leasehold.connect(fleet.addresses[0], connect_within=1)
+                leasehold.connect(fleet.addresses[0], connect_within=1, danger_plaintext=True)
             return any("refused a connection" in text and "speaks TLS" in text for text in caplog.messages)
 
         # This refusal is logged after theirs.

@@ -129,14 +129,12 @@ def test_example_of_other_locks_works(client: leasehold.Client) -> None:
 
 def test_example_of_shards_works(client: leasehold.Client) -> None:
     processed = set()
-    names = {"client": client, "threading": threading, "process": lambda index, token: processed.add(index)}
+    names = {"client": client, "process": lambda index, token: processed.add(index)}
     code = next(block for block in docstring_examples() if ".shards(" in block)
-    example = threading.Thread(target=exec, args=(code, names))
-    example.start()
+    exec(code, names)
     wait_until(lambda: len(processed) == 16)
     names["worker"].close()
-    example.join()
-    assert not names["shard"].owned()
+    assert client.leases("orders/shards/") == []
 
 
 PRELUDE = """

@@ -110,8 +110,14 @@ class Background:
                 self._start(shard.name, serve, shard)
 
         async def ahand_out() -> None:
-            async for shard in worker:
-                self._start(shard.name, aserve, shard)
+            try:
+                async for shard in worker:
+                    self._start(shard.name, aserve, shard)
+            except Error as refusal:
+                self._give_up(worker.group, refusal)
+
+            # The end of an event loop of its own would cancel the work.
+            await self._wait_for([term for term in self._terms.copy() if term.thread == threading.get_ident()])
 
         self._start(worker.group, ahand_out if _is_async(work) else hand_out)
 
@@ -146,10 +152,13 @@ class Background:
         try:
             yield
         except Error as refusal:
-            if not self._is_stopping:
-                _logger.error("this process can't get %r, and does no more work under it: %s", name, refusal)
-                self._refusal = self._refusal or refusal
-                self._end_waits()
+            self._give_up(name, refusal)
+
+    def _give_up(self, name: str, refusal: Error) -> None:
+        if not self._is_stopping:
+            _logger.error("this process can't get %r, and does no more work under it: %s", name, refusal)
+            self._refusal = self._refusal or refusal
+            self._end_waits()
 
     @contextmanager
     def _term(self, name: str, terms: _native.Terms | None = None) -> Iterator[_Term]:
@@ -204,8 +213,12 @@ class Background:
 
     async def astop(self) -> None:
         others = [term for term in self._recall() if term.task is not asyncio.current_task()]
-        if others:
-            await asyncio.wait([asyncio.wrap_future(term.ended) for term in others], timeout=_GRACE_SECONDS)
+        await self._wait_for(others, _GRACE_SECONDS)
+
+    @staticmethod
+    async def _wait_for(terms: list[_Term], timeout: float | None = None) -> None:
+        if terms:
+            await asyncio.wait([asyncio.wrap_future(term.ended) for term in terms], timeout=timeout)
 
     def _end_waits(self, *_: object) -> None:
         for call in self._waits.copy():

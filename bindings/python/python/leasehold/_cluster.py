@@ -270,6 +270,12 @@ class Cluster:
         - `ends_with_process`: the shards move as soon as this process has ended. `lock` has the hazards.
 
         Raises `Rejected` if the other workers have another `count`.
+
+            def consume(shard):
+                while not shard.recalled.wait(0.1):  # another worker should have it, or its lease is lost
+                    process(shard.index, token=shard.token)
+
+            worker = client.shards("orders", 16, consume)
         """
         options = _join_options(ttl, grace_period, address, join_within, ends_with_process)
         return self._worker(wait(self._join(group, count, work, options)), work)

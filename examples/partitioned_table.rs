@@ -237,7 +237,7 @@ pub(crate) fn main() -> MainResult<()> {
 async fn late_commit_after_the_first_read_is_refused() -> MainResult<()> {
     use futures_util::FutureExt as _;
 
-    let cluster = TestCluster::start(1).await?;
+    let cluster = TestCluster::start_with_ttl_max(1, Duration::from_secs(60)).await?;
     let client = cluster.client("anna").await?;
     let worker = client.shards("payments", 1).ttl(Duration::from_secs(60)).join().await?;
     let shard = worker.next().await?.ok_or("the worker has left")?;

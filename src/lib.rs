@@ -74,6 +74,7 @@ pub use crate::{
     agent::{Agent, AgentBuilder, disaster_recovery},
     client::{Client, ClientBuilder},
     interface::{
+        from_env::from_env,
         groups::{
             elections, errors, events, leases, members, peers, security, settings, shards, time, upgrades,
             write_leases,

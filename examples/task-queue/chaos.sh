@@ -12,9 +12,9 @@ FAULTS_FOR=90s
 
 # chaos exec gives each host a complete list of the agents. These peers have only hints.
 peer() {
+    IFS=, read -ra hints <<<"$LEASEHOLD_DISCOVER"
     unset LEASEHOLD_DISCOVER LEASEHOLD_EXPECT
     export LEASEHOLD_LISTEN=0.0.0.0:7100
-    IFS=, read -ra hints <<<"$LEASEHOLD_CONNECT"
     exec "$1" tasks.db "$HOSTNAME:8000" "${hints[@]}"
 }
 

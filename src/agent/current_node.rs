@@ -215,6 +215,15 @@ impl CurrentNode {
 }
 
 impl Requester for CurrentNode {
+    fn agent_stopped(&self) -> BoxFuture<'_, String> {
+        Box::pin(self.wait_until_stopped())
+    }
+
+    fn close_owner(self: Arc<Self>, _: Arc<crate::lease::Renewer>) -> BoxFuture<'static, ()> {
+        // The error is in the log.
+        Box::pin(async move { drop(self.shut_down().await) })
+    }
+
     fn clock(&self) -> &Arc<dyn Clock> {
         &self.settings.clock
     }

@@ -493,20 +493,6 @@ impl Agent {
         self.shared.current.wait_until_stopped().await
     }
 
-    /// As [`Client::wait`](crate::Client::wait): waits for SIGTERM or Ctrl-C, and then [shuts the agent down](Self::shutdown).
-    ///
-    /// # Errors
-    /// The refusal that has ended a singleton or a shard worker, or [`StartError::StoppedItself`] with the reason why the agent has
-    /// [stopped](Self::stopped).
-    pub async fn wait(&self) -> crate::lease::Result<()> {
-        let result = match crate::runtime::select2(self.wait_for_end(), self.stopped()).await {
-            crate::runtime::Either::First(result) => result,
-            crate::runtime::Either::Second(reason) => Err(StartError::StoppedItself { reason }.into()),
-        };
-        self.shutdown().await;
-        result
-    }
-
     /// Stops the agent: ends its leases, cancels its acquires, transfers leadership, ends every task, closes the storage and frees the
     /// port. May be called more than once; every call waits for the end. Dropping the future leaves this to finish in
     /// the background.

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::Mutex, time::Duration};
 
 use crate::{
+    config::timers::{WAIT_REPEAT_INTERVAL, WAIT_WARNING_TIME},
     error::THE_LAN,
     raft::JournalSummary,
     runtime::{LogLimit, clock::Clock, lock},
@@ -11,8 +12,6 @@ use crate::{
 
 /// A shorter wait is not logged, because agents often start one after the other.
 const QUIET_TIME: Duration = Duration::from_secs(5);
-/// When nothing changes, a wait is logged again after this time. From then on, an ordinary wait is a warning, too.
-const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 /// No step of a healthy start takes this long, so a wait that does is evidence for its [suspicion](Advice::suspicion).
 const SUSPICION_TIME: Duration = Duration::from_secs(10);
 
@@ -109,8 +108,8 @@ pub(crate) struct ProgressLog(Mutex<Progress>);
 struct Progress {
     /// When the wait began, or was last logged.
     last: Moment,
-    /// The agents and the remedy in the last line.
-    logged: Option<(Vec<String>, Option<String>)>,
+    /// The agents and the remedy in the last line, and whether its wait was healthy.
+    logged: Option<(Vec<String>, Option<String>, bool)>,
     /// The present wait.
     wait: Diagnostic,
     /// Its suspicion.
@@ -162,8 +161,8 @@ impl ProgressLog {
         lock(&self.0).voters = voters.map(|it| it.agent.clone()).collect();
     }
 
-    /// Reports the present wait. Call it again and again: it logs a line after a few seconds, when other agents are missing or the
-    /// remedy changes, and otherwise rarely.
+    /// Reports the present wait. Call it again and again: it logs a line after a few seconds, when other agents are missing, the
+    /// remedy changes or the wait becomes a warning, and otherwise rarely.
     pub(crate) fn report(&self, clock: &dyn Clock, wait: &Advice) {
         let now = clock.now();
         let mut progress = lock(&self.0);
@@ -178,19 +177,21 @@ impl ProgressLog {
             described =
                 described.detail(text!["a majority of the last known voters must run: ", user(voters)]);
         }
-        let line =
-            Some((wait.hosts.keys().cloned().collect(), described.remedy.as_ref().map(ToString::to_string)));
-        let interval = if progress.logged == line { REPEAT_INTERVAL } else { QUIET_TIME };
+
+        let usual_time = if wait.suspicion.is_some() { SUSPICION_TIME } else { WAIT_WARNING_TIME };
+        let is_healthy = match wait.kind {
+            WaitKind::Unusual => false,
+            WaitKind::Ordinary | WaitKind::WithLeader => has_lasted < usual_time,
+            WaitKind::Timed => true,
+        };
+
+        let remedy = described.remedy.as_ref().map(ToString::to_string);
+        let line = Some((wait.hosts.keys().cloned().collect(), remedy, is_healthy));
+        let interval = if progress.logged == line { WAIT_REPEAT_INTERVAL } else { QUIET_TIME };
         let is_brief = progress.note_brief_wait(wait, now);
         if now.since(progress.last) >= interval && !is_brief {
             progress.last = now;
             progress.logged = line;
-            let usual_time = if wait.suspicion.is_some() { SUSPICION_TIME } else { REPEAT_INTERVAL };
-            let is_healthy = match wait.kind {
-                WaitKind::Unusual => false,
-                WaitKind::Ordinary | WaitKind::WithLeader => has_lasted < usual_time,
-                WaitKind::Timed => true,
-            };
             if is_healthy || progress.warnings.admit(now).is_none() {
                 tracing::info!("{described}");
             } else {
@@ -245,6 +246,21 @@ mod tests {
             describe("c", text!["another secret"].help("give all the same")),
             "waiting | c: another secret | a: no connection; give all the same"
         );
+    }
+
+    #[test]
+    fn ordinary_wait_is_logged_again_as_soon_as_it_is_a_warning() {
+        let clock = ManualClock::default();
+        let log = ProgressLog::new(&clock);
+        let is_healthy_in_log = |after| {
+            clock.advance(after);
+            log.report(&clock, &Advice::new("waiting", "start them").ordinary());
+            lock(&log.0).logged.as_ref().map(|(.., is_healthy)| *is_healthy)
+        };
+
+        assert_eq!(is_healthy_in_log(Duration::ZERO), None);
+        assert_eq!(is_healthy_in_log(QUIET_TIME), Some(true));
+        assert_eq!(is_healthy_in_log(WAIT_WARNING_TIME - QUIET_TIME), Some(false));
     }
 
     #[test]

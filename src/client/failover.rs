@@ -35,7 +35,7 @@ use std::{
     mem::DropGuard,
     pin::Pin,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -84,6 +84,8 @@ pub(super) struct FailoverClient {
     tasks: Tasks,
     /// Releases and cancellations. A closing client waits for them for a while.
     lease_tasks: Tasks,
+    /// Only for a client that stands in for one of a fleet.
+    pub(super) ttl_max: OnceLock<Duration>,
     has_begun_close: AtomicBool,
     /// From the end of the grace periods on.
     closing: AtomicBool,
@@ -117,6 +119,7 @@ impl FailoverClient {
             clock,
             tasks,
             lease_tasks: Tasks::new(),
+            ttl_max: OnceLock::new(),
             has_begun_close: AtomicBool::new(false),
             closing: AtomicBool::new(false),
             closed: watch::channel(false).0,
@@ -226,7 +229,16 @@ impl Requester for FailoverClient {
 
     fn timing(&self) -> Timing {
         let timing = self.connection.borrow().timing;
-        Timing { ttl: self.connector.ttl.unwrap_or(timing.ttl), ..timing }
+        let ttl = self.connector.ttl.unwrap_or(timing.ttl);
+        Timing { ttl: ttl.min(self.own_ttl_max().unwrap_or(ttl)), ..timing }
+    }
+
+    fn close_owner(self: Arc<Self>, renewer: Arc<Renewer>) -> BoxFuture<'static, ()> {
+        Box::pin(async move { self.close(&renewer).await })
+    }
+
+    fn own_ttl_max(&self) -> Option<Duration> {
+        self.ttl_max.get().copied()
     }
 
     fn agent_name(&self) -> &AgentName {

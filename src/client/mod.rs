@@ -17,6 +17,7 @@
 
 mod builder;
 mod connection;
+mod early_start;
 mod failover;
 mod hints;
 mod history;
@@ -245,19 +246,6 @@ impl Client {
     #[must_use]
     pub fn addresses(&self) -> &[String] {
         self.shared.requester.addresses()
-    }
-
-    /// Waits for SIGTERM or Ctrl-C, and then [closes](Self::close) the client. It is the end of a program whose work runs in
-    /// [singletons](crate::leases::LeaseRequest::singleton) or shards. It also returns when another task closes the client.
-    ///
-    /// From this call on, those signals don't end the process. A program that handles them itself calls `close` instead.
-    ///
-    /// # Errors
-    /// The refusal that has ended a singleton or a shard worker. The client is closed then, too.
-    pub async fn wait(&self) -> crate::lease::Result<()> {
-        let result = self.wait_for_end().await;
-        self.close().await;
-        result
     }
 
     /// Closes the client. It first recalls the leases with a [grace period](crate::leases::LeaseRequest::grace_period), and waits for their work.

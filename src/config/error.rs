@@ -9,6 +9,10 @@ use crate::types::{
     set_by, setting, text, user,
 };
 
+/// The remedy for an environment that names no cluster, or two.
+pub(crate) const THREE_CHOICES: &str = "choose one: LEASEHOLD_LOCAL=true alone for this machine, LEASEHOLD_DISCOVER for a \
+                                        replica of a fleet, or LEASEHOLD_CONNECT for a client of agents that run elsewhere";
+
 /// A ttl that is too short or too long.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -183,6 +187,8 @@ pub enum ConfigFault {
         /// The reason, and the remedy.
         detail: String,
     },
+    /// No variable says which cluster to use.
+    NoClusterInEnvironment,
     /// A certificate has a fault.
     #[error(transparent)]
     Tls(#[from] TlsFault),
@@ -368,6 +374,7 @@ impl Diagnose for ConfigFault {
             Self::Variable { name, detail } => {
                 text![user(name), " can't be used"].because(Diagnostic::new(detail))
             }
+            Self::NoClusterInEnvironment => text!["the environment names no cluster"].help(THREE_CHOICES),
             Self::Tls(error) => error.diagnostic(),
             Self::PeersWithoutClusterName => text![
                 "a list of peers needs a cluster name, because nothing else tells this fleet from another \

@@ -24,7 +24,7 @@ const PATHS: [&str; 9] = [
 
 /// The settings of an agent in the environment, unchecked.
 pub(crate) struct AgentVariables {
-    /// The names to discover, sorted, and in their usual form.
+    /// The names to discover, from any spelling of the list, sorted, and in their usual form.
     pub(crate) discover: Vec<String>,
     pub(crate) uses_lan: bool,
     /// For each variable that is set, a checksum of its value.
@@ -42,8 +42,8 @@ impl AgentVariables {
             (!value.is_empty()).then_some(value)
         };
         let normalize = |name: String| config::normalize_address(&name, false).unwrap_or(name);
-        let mut discover: Vec<String> =
-            config::address_list(value("DISCOVER")).into_iter().map(normalize).collect();
+        let list = ["DISCOVER", "FOUNDER", "JOIN"].into_iter().find_map(value);
+        let mut discover: Vec<String> = config::address_list(list).into_iter().map(normalize).collect();
         discover.sort();
         discover.dedup();
         let checksum = |name: &&str| {

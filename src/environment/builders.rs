@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::{
+    choice::is_local,
     duration,
     names::{refuse_misspelt_variables, unread_agent_variables},
     quotas,
@@ -27,7 +28,7 @@ impl AgentBuilder {
     /// `LEASEHOLD_EXPECT` and `LEASEHOLD_DATA_DIR`. The name is `LEASEHOLD_AGENT_NAME`, and the secret `LEASEHOLD_SECRET`.
     /// [Configuration](crate::operations::configuration#environment-variables) lists all of them. An empty variable counts as
     /// not set, and an [unknown](crate::environment::unknown_variables) one gets a warning in the log. Paths are used as
-    /// they are written: unlike the CLI, this expands no `~` and no variable in them.
+    /// they are written: unlike the CLI, this expands no `~` and no variable in them, and refuses a missing path that has one.
     ///
     /// The variables for HTTP, `LEASEHOLD_LOG_FORMAT` and `LEASEHOLD_CONFIG` have no effect here, and get a warning.
     ///
@@ -41,9 +42,11 @@ impl AgentBuilder {
     /// # Errors
     /// [`ConfigError`] with each variable that can't be read. `LEASEHOLD_PERMISSIONS` is refused, because only the CLI reads that
     /// file, and the agent would accept everyone without it. So is a misspelt variable such as `LEASEHOLD_DATADIR`,
-    /// unless the right one is set. [`start`](Self::start) checks the settings as a whole.
+    /// unless the right one is set, and `LEASEHOLD_LOCAL` beside a setting of a cluster. [`start`](Self::start) checks the settings as a whole.
     pub fn from_env() -> Result<Self, ConfigError> {
         refuse_misspelt_variables(|_| false)?;
+        // Only a contradiction counts, because the program may give the cluster to the builder.
+        is_local()?;
 
         let mut variables = Variables::default();
         let mut builder = Self::default()
@@ -148,15 +151,8 @@ impl ClientBuilder {
     pub fn from_env() -> Result<Self, ConfigError> {
         let mut variables = Variables::default();
         let uses_lan = variables.is_on("LAN");
-        if variables.is_on("LOCAL") {
-            let others = ["CONNECT", "DISCOVER", "TICKET", "TICKET_FILE"];
-            match others.into_iter().find(|other| variables.is_set(other)).or(uses_lan.then_some("LAN")) {
-                Some(other) => variables.exclude("LOCAL", other),
-                None => variables.refuse(
-                    "LOCAL",
-                    "a builder can't start the cluster of this machine; connect with `leasehold::local::Local`",
-                ),
-            }
+        if is_local()? {
+            variables.refuse("LOCAL", "a builder can't start the cluster of this machine; connect with `leasehold::from_env` or `leasehold::local::Local`");
             return variables.finish(Client::builder(process_name()));
         }
         let (mut builder, has_addresses) =

@@ -101,6 +101,12 @@ pub fn refuse_misspelt_variables(is_given: impl Fn(&str) -> bool) -> Result<(), 
     if faults.is_empty() { Ok(()) } else { Err(ConfigError { faults }) }
 }
 
+/// Each unknown name that resembles a setting, and that setting. Both are without the prefix.
+pub(super) fn misspelt_variables() -> Vec<(String, &'static str)> {
+    let with_setting = |name: String| similar_settings(&name).first().map(|setting| (name.clone(), *setting));
+    unknown_names().into_iter().filter_map(with_setting).collect()
+}
+
 /// The names, without the prefix, of the variables that are set and that nothing reads.
 fn unknown_names() -> Vec<String> {
     let names: BTreeSet<String> = std::env::vars_os()

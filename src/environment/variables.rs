@@ -5,6 +5,7 @@ use std::{fmt, path::PathBuf};
 use super::names::PREFIX;
 use crate::{
     config::{ConfigError, ConfigFault},
+    runtime::paths::path_from_variable,
     types::{Diagnostic, text},
 };
 
@@ -91,15 +92,10 @@ impl Variables {
         self.parse(name, parse_switch) == Some(true)
     }
 
-    /// Otherwise a path that no shell has expanded would create a directory with the name `~`.
     pub(super) fn path(&mut self, name: &str) -> Option<PathBuf> {
-        self.parse(name, |text| {
-            let path = PathBuf::from(text);
-            if text.starts_with(['~', '$', '"', '\'']) && !path.exists() {
-                return Err(format!("no shell has expanded {text:?}; write the whole path, without quotes"));
-            }
-            Ok(path)
-        })
+        // The error for a path would show a secret that was put there by mistake.
+        self.text(name)?;
+        path_from_variable(&format!("{PREFIX}{name}")).map_err(|error| self.refuse(name, error)).ok()?
     }
 
     /// Refuses `name` if `other` is set, too.
@@ -120,10 +116,18 @@ impl Variables {
     }
 
     /// Returns the builder if no variable was refused, and logs the unknown ones.
-    pub(super) fn finish<T>(self, builder: T) -> Result<T, ConfigError> {
+    pub(super) fn finish<T>(mut self, builder: T) -> Result<T, ConfigError> {
+        // These are read when they are needed, which may be much later.
+        self.path("LOCAL_DIR");
+        self.path("WILL_DIR");
+
         for warning in super::unknown_variables() {
             tracing::warn!("{warning}");
         }
+        self.into_result(builder)
+    }
+
+    pub(super) fn into_result<T>(self, builder: T) -> Result<T, ConfigError> {
         if self.faults.is_empty() { Ok(builder) } else { Err(ConfigError { faults: self.faults }) }
     }
 }

@@ -1,5 +1,6 @@
-//! How the types of all other folders appear to a program: their modules, and their way into [`Error`](crate::Error).
+//! How the types of all other folders appear to a program: `from_env`, their modules, and their way into [`Error`](crate::Error).
 
 mod conversions;
+pub(crate) mod from_env;
 pub(crate) mod groups;
 pub mod limit_groups;

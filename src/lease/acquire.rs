@@ -497,6 +497,12 @@ impl LeaseRequest {
         let kill_timer = if self.has_watchdog { Some(watchdog_timer(&**clock, ttl)?) } else { None };
 
         timing.check_ttl(ttl)?;
+        if let Some(limit) = self.context.requester.own_ttl_max().filter(|limit| ttl > *limit) {
+            let cause = text!["a ttl of {ttl:?} is too long: the longest in a fleet would be {limit:?}"].help(
+                "request a shorter one, which is renewed as long as you need it, or set LEASEHOLD_TTL_MAX here and in production",
+            );
+            return Err(AcquireError::Refused { name, detail: cause.to_string() });
+        }
         if self.metadata.len() > METADATA_BYTES_MAX {
             return Err(AcquireError::Metadata { bytes: self.metadata.len() });
         }

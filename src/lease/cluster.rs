@@ -5,7 +5,7 @@
 //!
 //! `acquire` continues in `acquire.rs`. The methods for administrators are in `admin.rs`.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{fmt, ops::Deref, sync::Arc, time::Duration};
 
 use super::{
     Election, Lease, LeaseRequest, Renewer, Watch, Watchdogs, acquire::LeaseContext,
@@ -46,8 +46,8 @@ pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// # agent.shutdown().await; Ok(()) }
 /// ```
 ///
-/// Cheap to clone. A clone doesn't keep the agent or client running. After that has stopped, every call fails at once,
-/// and its `has_unknown_effect` is false. [The guide](crate::guide::leases) introduces leases.
+/// Cheap to clone. Only a handle from [`from_env`](crate::from_env) and its clones keep the agent or client running. After that has
+/// stopped, every call fails at once, and its `has_unknown_effect` is false. [The guide](crate::guide::leases) introduces leases.
 ///
 /// # Synchronous programs
 ///
@@ -105,11 +105,28 @@ pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 pub struct ClusterHandle {
     pub(super) context: Arc<LeaseContext>,
+    /// The agent or client, if the program has nothing else that keeps it running.
+    _owner: Option<Arc<dyn Send + Sync>>,
 }
 
 impl ClusterHandle {
     pub(crate) fn new(requester: Arc<dyn Requester>, renewer: Arc<Renewer>) -> Self {
-        Self { context: LeaseContext::new(requester, renewer) }
+        Self::of(LeaseContext::new(requester, renewer))
+    }
+
+    pub(super) fn of(context: Arc<LeaseContext>) -> Self {
+        Self { context, _owner: None }
+    }
+
+    /// A handle that keeps this agent or client running.
+    pub(crate) fn owning(owner: impl Deref<Target = Self> + Send + Sync + 'static) -> Self {
+        Self { context: owner.context.clone(), _owner: Some(Arc::new(owner)) }
+    }
+
+    /// Shuts the agent down, or closes the client: see [`Agent::shutdown`](crate::Agent::shutdown) and
+    /// [`Client::close`](crate::Client::close).
+    pub async fn close(&self) {
+        self.context.requester.clone().close_owner(self.context.renewer.clone()).await;
     }
 
     /// Adds each later lease with a watchdog to this list.

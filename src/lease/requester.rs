@@ -59,6 +59,21 @@ pub(crate) trait Requester: Send + Sync + 'static {
     /// The timing of the cluster.
     fn timing(&self) -> Timing;
 
+    /// The longest ttl, if this side has a limit of its own.
+    fn own_ttl_max(&self) -> Option<Duration> {
+        None
+    }
+
+    /// Shuts down the agent or closes the client. The inner requesters, which no program gets, have nothing to close.
+    fn close_owner(self: Arc<Self>, _renewer: Arc<super::Renewer>) -> BoxFuture<'static, ()> {
+        Box::pin(std::future::ready(()))
+    }
+
+    /// Resolves with the reason when the agent has stopped. A client never stops by itself.
+    fn agent_stopped(&self) -> BoxFuture<'_, String> {
+        Box::pin(std::future::pending())
+    }
+
     /// The name that others see as the holder of the leases.
     fn agent_name(&self) -> &AgentName;
 

@@ -14,7 +14,7 @@ use super::{
     terms::{self, Ended, GRACE_PERIOD, TermEnd, Terms},
 };
 use crate::{
-    error::AcquireError,
+    error::{AcquireError, StartError},
     runtime::{self, BoxFuture, Spawner, lock},
     types::Name,
 };
@@ -47,7 +47,7 @@ impl LeaseRequest {
     /// | the work returns | it releases, and queues again after 1 s |
     /// | the work returns an [error](WorkResult), or panics | it logs that, releases, and queues again after a pause that doubles from 1 to 30 s |
     /// | the agent or client stops | the stop recalls the lease, and waits for the work |
-    /// | the cluster refuses the request for good | the loop logs that and ends, and so does [`wait`](crate::Client::wait) |
+    /// | the cluster refuses the request for good | the loop logs that and ends, and so does [`wait`](crate::ClusterHandle::wait) |
     ///
     /// Except after a yield, each wait for the work takes at most the [grace period](Self::grace_period), here 10 s by default. Then the
     /// future is dropped, and the lease is [left to expire](Lease::leave_to_expire). After a loss, work with a
@@ -135,8 +135,25 @@ impl LeaseContext {
 }
 
 impl ClusterHandle {
+    /// Waits for SIGTERM or Ctrl-C, and then [closes](Self::close) the agent or client. It is the end of a program whose work runs in
+    /// [singletons](crate::leases::LeaseRequest::singleton) or shards. It also returns when another task closes it.
+    ///
+    /// From this call on, those signals don't end the process. A program that handles them itself calls `close` instead.
+    ///
+    /// # Errors
+    /// The refusal that has ended a singleton or a shard worker, or [`StartError::StoppedItself`] with the reason why the agent has
+    /// [stopped](crate::Agent::stopped). It is closed then, too.
+    pub async fn wait(&self) -> Result<(), Error> {
+        let result = match runtime::select2(self.wait_for_end(), self.requester().agent_stopped()).await {
+            runtime::Either::First(result) => result,
+            runtime::Either::Second(reason) => Err(StartError::StoppedItself { reason }.into()),
+        };
+        self.close().await;
+        result
+    }
+
     /// Resolves at SIGTERM or Ctrl-C, when a stop begins, or with the error that has ended work in the background.
-    pub(crate) fn wait_for_end(&self) -> BoxFuture<'_, Result<(), Error>> {
+    fn wait_for_end(&self) -> BoxFuture<'_, Result<(), Error>> {
         let LeaseContext { refusal, renewer, .. } = &*self.context;
         Box::pin(async move {
             let asked = runtime::select2(runtime::termination_signal(), renewer.wait_for_recall());

@@ -164,7 +164,7 @@ impl Lease {
         self.state.set_yielding(yielding.clone());
         self.may_yield = true;
 
-        let cluster = ClusterHandle { context: self.context.clone() };
+        let cluster = ClusterHandle::of(self.context.clone());
         let name = self.name().clone();
         let state = self.state.clone();
         self.context.requester.spawn_abortable(Box::pin(async move {

@@ -115,9 +115,11 @@ pub use self::{
 };
 use crate::{
     client::Client,
+    config::ConfigError,
+    environment,
     runtime::{
         self, BoxFuture, HostSettings,
-        paths::{StatePath, chosen_private_directory, program_path},
+        paths::{PRIVATE_DIRECTORY_VARIABLE, StatePath, path_from_variable, program_path},
     },
 };
 
@@ -146,7 +148,9 @@ pub const HOST_AGENT_COMMAND: &str = "host-agent";
 #[derive(Debug, Clone)]
 #[must_use = "call connect() to connect"]
 pub struct Local {
-    directory: Option<StatePath>,
+    /// The error is that of the variable.
+    directory: Result<Option<StatePath>, String>,
+    ttl_max: Option<Duration>,
     program: Option<PathBuf>,
     unreachable_wait: Duration,
     host: HostSettings,
@@ -162,11 +166,18 @@ impl Local {
     /// The cluster in the user's directory, or in that of the variable `LEASEHOLD_LOCAL_DIR`.
     pub fn new() -> Self {
         Self {
-            directory: chosen_private_directory().map(StatePath::new),
+            directory: path_from_variable(PRIVATE_DIRECTORY_VARIABLE).map(|path| path.map(StatePath::new)),
+            ttl_max: None,
             program: None,
             unreachable_wait: UNREACHABLE_WAIT,
             host: HostSettings::default(),
         }
+    }
+
+    /// The cluster that [`from_env`](crate::from_env) gives on a laptop. Its client refuses the ttls that a fleet would.
+    #[doc(hidden)]
+    pub fn like_a_fleet() -> Result<Self, ConfigError> {
+        Ok(Self { ttl_max: Some(environment::fleet_ttl_max()?), ..Self::new() })
     }
 
     /// The `leasehold` binary. If no agent runs, the client starts the binary as a process of its own, which ends when it has
@@ -182,7 +193,7 @@ impl Local {
     /// Another directory, for tests. It is created if it is missing, and only this user may enter it from then on. Programs with
     /// different directories don't exclude each other.
     pub fn directory(mut self, path: impl Into<PathBuf>) -> Self {
-        self.directory = Some(StatePath::new(path.into()));
+        self.directory = Ok(Some(StatePath::new(path.into())));
         self
     }
 

@@ -55,7 +55,7 @@ impl PerHost {
     /// Reads the variables of `leasehold agent`, and those of [`ClientBuilder::from_env`] for the client.
     ///
     /// # Errors
-    /// [`ConfigError`] if `LEASEHOLD_DISCOVER` is missing, `LEASEHOLD_LAN` is on, or a variable of the client can't be read.
+    /// [`ConfigError`] if `LEASEHOLD_DISCOVER` and its short spellings are missing, `LEASEHOLD_LAN` is on, or a variable of the client can't be read.
     pub fn from_env() -> Result<Self, ConfigError> {
         let settings = AgentVariables::read();
         if settings.uses_lan {

@@ -6,7 +6,9 @@ use super::{Local, LocalError, PerHostError, per_host::AgentCommand};
 use crate::client::{Client, ClientBuilder};
 
 pub(super) async fn connect(local: Local, _: String) -> Result<Client, LocalError> {
-    let Local { directory: _directory, program: _program, unreachable_wait: _wait, .. } = local;
+    let Local {
+        directory: _directory, program: _program, unreachable_wait: _wait, ttl_max: _ttl_max, ..
+    } = local;
     Err(LocalError::Unsupported)
 }
 

@@ -1,6 +1,12 @@
 //! Paths that are used after the call that took them. The program may change its working directory meanwhile.
+//!
+//! Also paths from variables, which no shell may have expanded. An agent creates a data directory that is missing, and has then
+//! forgotten its votes. So a path that exists always means that file, and a missing path that looks like a mistake is refused.
 
-use std::path::{Path, PathBuf};
+use std::{
+    io::ErrorKind,
+    path::{Path, PathBuf},
+};
 
 use crate::types::{Diagnostic, text};
 
@@ -33,10 +39,53 @@ impl StatePath {
     }
 }
 
-/// The directory that replaces the private one in the user's home.
+/// Names the directory that replaces the private one in the user's home.
 #[cfg(feature = "tls")]
-pub(crate) fn chosen_private_directory() -> Option<PathBuf> {
-    std::env::var_os("LEASEHOLD_LOCAL_DIR").filter(|value| !value.is_empty()).map(PathBuf::from)
+pub(crate) const PRIVATE_DIRECTORY_VARIABLE: &str = "LEASEHOLD_LOCAL_DIR";
+
+/// The path in a variable, without the white space around it. An empty variable counts as not set.
+pub(crate) fn path_from_variable(variable: &str) -> Result<Option<PathBuf>, String> {
+    let Some(written) = std::env::var_os(variable).map(PathBuf::from) else { return Ok(None) };
+    let path = match written.to_str().map(str::trim) {
+        Some("") => return Ok(None),
+        Some(trimmed) if !may_exist(&written) => PathBuf::from(trimmed),
+        _ => written,
+    };
+
+    check_missing_parts(&path)?;
+    Ok(Some(path))
+}
+
+/// Also true if the permissions hide the answer.
+#[must_use]
+pub fn may_exist(path: &Path) -> bool {
+    !path.symlink_metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound)
+}
+
+/// Refuses the names that nobody wants for a new file or folder. The path was meant to lead elsewhere, perhaps to existing data.
+pub fn check_missing_parts(path: &Path) -> Result<(), String> {
+    let is_space = |c: char| c.is_whitespace() || c == '\u{feff}';
+    let missing = path.ancestors().take_while(|part| !may_exist(part)).filter_map(Path::file_name);
+
+    for name in missing.map(|name| name.to_string_lossy()) {
+        let mistake = if name.starts_with('~') {
+            "no shell has expanded its ~, which stands only for your own home directory, at the start of a path; write the whole path"
+        } else if name.contains('$') {
+            "no shell has expanded its $; write the whole path"
+        } else if name.starts_with(['"', '\'']) {
+            "the quotes are a part of it; remove them"
+        } else if name.starts_with(is_space) || name.ends_with(is_space) {
+            "a part of it begins or ends with a space, a line end or a byte order mark; remove that"
+        } else if name.contains('\\') {
+            "it has a backslash; write / between its parts"
+        } else if name == "file:" {
+            "it is a URL; remove file://"
+        } else {
+            continue;
+        };
+        return Err(format!("{path:?} doesn't exist, and {mistake}"));
+    }
+    Ok(())
 }
 
 /// [`absolute_path`], but a plain name stays as it is, for the search in `PATH`.

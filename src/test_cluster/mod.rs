@@ -30,6 +30,7 @@ use self::{
 use crate::{
     agent::Agent,
     client::Client,
+    environment::fleet_ttl_max,
     error::{ConnectError, StartError},
     lease::Watchdogs,
     rpc::MemberRole,
@@ -46,7 +47,7 @@ const LEADER_PAUSE: Duration = Duration::from_millis(10);
 /// [`addresses`](Self::addresses) without credentials, and need no home directory. With the feature `tls`, no other user can connect.
 ///
 /// The agents are named `agent-0`, `agent-1` and so on. All of them vote. They have the default [`Timing`](crate::settings::Timing) of
-/// elections and leases, and accept long ttls. Their data is in a temporary directory. So the leases of clients survive
+/// elections and leases. As a fleet does, they refuse a ttl above 10 s, or above `LEASEHOLD_TTL_MAX`. Their data is in a temporary directory. So the leases of clients survive
 /// a restart of all agents, and every guarantee holds as in production.
 ///
 /// A fault of a link or a disk stays until you heal it, also after a restart of the agent.
@@ -79,6 +80,7 @@ pub struct TestCluster {
     faults: Arc<Faults>,
     resources: Resources,
     shares_runtime: bool,
+    ttl_max: Duration,
     watchdogs: Arc<Watchdogs>,
 }
 
@@ -106,7 +108,15 @@ impl TestCluster {
     /// # Errors
     /// [`TestClusterError`] if the size is wrong, or if there are no ports, too few open files or no temporary directory.
     pub async fn start(size: usize) -> Result<Self, TestClusterError> {
-        Self::start_boxed(size, false).await
+        Self::start_boxed(size, false, None).await
+    }
+
+    /// The same as [`start`](Self::start), for a program whose fleet has this [`ttl_max`](crate::AgentBuilder::ttl_max).
+    ///
+    /// # Errors
+    /// See [`start`](Self::start).
+    pub async fn start_with_ttl_max(size: usize, ttl_max: Duration) -> Result<Self, TestClusterError> {
+        Self::start_boxed(size, false, Some(ttl_max)).await
     }
 
     /// The same as [`start`](Self::start), with agents and [clients](Self::client) that
@@ -115,14 +125,22 @@ impl TestCluster {
     /// # Errors
     /// See [`start`](Self::start).
     pub async fn start_sharing_runtime(size: usize) -> Result<Self, TestClusterError> {
-        Self::start_boxed(size, true).await
+        Self::start_boxed(size, true, None).await
     }
 
-    fn start_boxed(size: usize, shares_runtime: bool) -> BoxFuture<'static, Result<Self, TestClusterError>> {
+    /// Public only for the Python package.
+    #[doc(hidden)]
+    pub fn start_boxed(
+        size: usize,
+        shares_runtime: bool,
+        ttl_max: Option<Duration>,
+    ) -> BoxFuture<'static, Result<Self, TestClusterError>> {
         Box::pin(async move {
             if !(1..=FOUNDERS_MAX).contains(&size) {
                 return Err(TestClusterError::Size { size });
             }
+            let ttl_max = ttl_max.map_or_else(fleet_ttl_max, Ok).map_err(StartError::Config)?;
+
             open_files::raise_limit();
             let resources = Resources::new(size).map_err(|error| {
                 let cause = Diagnostic::of(error);
@@ -138,6 +156,7 @@ impl TestCluster {
                 faults: Faults::new(resources.addresses().to_vec()),
                 resources,
                 shares_runtime,
+                ttl_max,
                 watchdogs: Watchdogs::new(),
             };
             let agents = try_join_all((0..size).map(|index| cluster.start_agent(index))).await?;
@@ -160,6 +179,7 @@ impl TestCluster {
             .voters_max(addresses.len())
             .data_dir(self.resources.data_dir(index))
             .danger_holders_gone()
+            .ttl_max(self.ttl_max)
             .share_runtime(self.shares_runtime)
             .wrap_transport(Arc::new(move |transport| with_network.wrap(transport)))
             .wrap_journal(Arc::new(move |journal| FaultyJournal::wrap(with_disk.clone(), journal)));

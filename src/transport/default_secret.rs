@@ -18,7 +18,7 @@ use super::Secret;
 use crate::{
     runtime::{
         self,
-        paths::chosen_private_directory,
+        paths::{PRIVATE_DIRECTORY_VARIABLE, path_from_variable},
         private_directory::{IN_HOME, check_owner, home_of, make_private},
     },
     types::{Diagnostic, text, user},
@@ -28,7 +28,9 @@ const FILE_NAME: &str = "default-secret";
 
 /// Reads the secret, and creates it if it is missing. Blocks.
 pub(super) fn read_or_create() -> Result<Secret, Diagnostic> {
-    let directory = chosen_private_directory().map_or_else(directory_in_home, Ok)?;
+    let chosen = path_from_variable(PRIVATE_DIRECTORY_VARIABLE)
+        .map_err(|cause| text!["{PRIVATE_DIRECTORY_VARIABLE} can't be used: {cause}"])?;
+    let directory = chosen.map_or_else(directory_in_home, Ok)?;
     read_or_create_in(&directory)
 }
 

@@ -13,5 +13,5 @@ def bank(request):
 
 @pytest.fixture(scope="module")
 def locks():
-    with TestCluster(1) as cluster:
+    with TestCluster(1, ttl_max=3600) as cluster:
         yield cluster.agent(0)

@@ -1,6 +1,9 @@
 //! Agents and clients with settings from environment variables. Each test runs itself again in a process with its variables,
 //! because threads share the environment.
 
+#[cfg(target_os = "linux")]
+mod from_env;
+
 use std::{fs, process::Command, time::Duration};
 
 use leasehold::{

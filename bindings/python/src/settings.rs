@@ -6,6 +6,7 @@ use std::{path::PathBuf, time::Duration};
 use leasehold::{
     Client,
     diagnostics::Diagnostic,
+    environment::values::{self, Choice},
     local::{Local, PerHost},
     security::{Role, Tls},
     settings::{AgentBuilder, ClientBuilder, Timing},
@@ -64,10 +65,28 @@ pub(crate) fn unread_agent_variables() -> Vec<String> {
     leasehold::environment::values::unread_agent_variables("agent.serve_http()")
 }
 
+/// What the environment makes of this process.
+#[pyfunction]
+pub(crate) fn choose() -> PyResult<&'static str> {
+    Ok(match values::choose().map_err(rejected_variable)? {
+        Choice::Client => "client",
+        Choice::Member => "member",
+        Choice::LanMember => "lan_member",
+        Choice::Local => "local",
+    })
+}
+
+/// Whether the environment chooses the cluster of this machine.
+#[pyfunction]
+pub(crate) fn is_local() -> PyResult<bool> {
+    values::is_local().map_err(rejected_variable)
+}
+
 #[derive(FromPyObject)]
 #[pyo3(from_item_all)]
 pub(crate) struct ClientSettings {
     from_env: bool,
+    in_background: bool,
     agents: Vec<String>,
     peers: Vec<Py<Peers>>,
     lan: bool,
@@ -117,9 +136,12 @@ impl ClientSettings {
 #[pyfunction]
 pub(crate) fn connect(py: Python<'_>, settings: ClientSettings) -> PyResult<Call> {
     let names = setting_names(settings.from_env);
+    let in_background = settings.in_background;
     let (process, builder) = (Process::current(py)?, settings.builder(py)?);
     process.connect_client(py, async move {
-        let client = builder.connect().await.map_err(|error| Failure::with_names(error, names));
+        let client =
+            if in_background { builder.connect_in_background().await } else { builder.connect().await };
+        let client = client.map_err(|error| Failure::with_names(error, names));
         client.map(|client| Handle::new(process, AgentOrClient::Client(client)))
     })
 }
@@ -131,11 +153,13 @@ pub(crate) fn connect_local(
     name: String,
     program: Option<PathBuf>,
     within: Option<f64>,
+    like_a_fleet: bool,
 ) -> PyResult<Call> {
     // Zero would allow no attempt. The library has a limit of its own.
     let within = within.filter(|seconds| *seconds > 0.0).map_or(Ok(Duration::MAX), duration)?;
     let process = Process::current(py)?;
-    let mut local = Local::new().share_runtime(true);
+    let local = if like_a_fleet { Local::like_a_fleet().map_err(rejected_variable)? } else { Local::new() };
+    let mut local = local.share_runtime(true);
     if let Some(program) = program {
         local = local.program(program);
     }

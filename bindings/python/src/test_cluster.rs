@@ -28,9 +28,10 @@ impl TestCluster {
 #[pymethods]
 impl TestCluster {
     #[staticmethod]
-    fn start(py: Python<'_>, size: usize) -> PyResult<Call> {
+    fn start(py: Python<'_>, size: usize, ttl_max: Option<f64>) -> PyResult<Call> {
+        let ttl_max = ttl_max.map(duration).transpose()?;
         Call::start(py, async move {
-            let cluster = test_cluster::TestCluster::start_sharing_runtime(size).await;
+            let cluster = test_cluster::TestCluster::start_boxed(size, true, ttl_max).await;
             cluster.map(|cluster| Self { cluster: ProcessBound::new(Arc::new(cluster)) })
         })
     }

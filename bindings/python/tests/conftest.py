@@ -162,6 +162,17 @@ def mortal_agents(tmp_path: Path) -> Iterator[Agents]:
 
 
 @pytest.fixture
+def long_ttls(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("LEASEHOLD_TTL_MAX", "24h")
+
+
+@pytest.fixture
+def leasehold_cluster(long_ttls: None, leasehold_cluster: _T) -> _T:
+    """The fixture of the package, for leases that must not expire."""
+    return leasehold_cluster
+
+
+@pytest.fixture
 def client(agents: Agents) -> Iterator[leasehold.Client]:
     with connect(agents.addresses) as connected:
         yield connected

@@ -5,7 +5,7 @@ use std::{cmp::Ordering, time::Duration};
 use clap::parser::ValueSource;
 use leasehold::{
     Client, ClientBuilder,
-    environment::values::process_name,
+    environment::values::{self, process_name},
     errors::ConnectError,
     local::{Local, LocalError},
     security::{Secret, Ticket, Tls},
@@ -151,7 +151,11 @@ fn is_local(args: &ConnectArgs) -> Result<bool, CliError> {
     let (origin, other) = (credentials::ticket_origin(args), "a ticket").max((discover, DISCOVER));
     match args.origins.of("local").cmp(&origin) {
         Ordering::Equal => Err(variables::contradiction("--local (LEASEHOLD_LOCAL)", other)),
-        order => Ok(order.is_gt()),
+        Ordering::Less => Ok(false),
+        Ordering::Greater if args.origins.of("local") == Some(ValueSource::EnvVariable) => {
+            values::is_local().map_err(CliError::usage)
+        }
+        Ordering::Greater => Ok(true),
     }
 }
 

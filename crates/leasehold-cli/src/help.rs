@@ -64,10 +64,10 @@ not lists, because a name can contain a comma.
 
 Paths: a path that exists is used as written. Otherwise a leading ~, and each
 $NAME or ${NAME} is expanded, also in variables and files. An unset variable,
-~user, quotes, outer spaces or a backslash in a missing path are errors. A
-relative path starts at the working directory. If a configuration or permissions
-file names a file that isn't there, leasehold also looks beside the naming file;
-that doesn't apply to data-dir.
+~user, a $ that is left, quotes, outer spaces or a backslash in a missing path
+are errors. A relative path starts at the working directory. If a configuration
+or permissions file names a file that isn't there, leasehold also looks beside
+the naming file; that doesn't apply to data-dir.
 
 Files: text is UTF-8, or UTF-16 with a byte order mark, and lines end with LF or
 CRLF. The size limits are 1 MiB for --config and for each secret, certificate or

@@ -7,7 +7,9 @@ use std::{
 
 use super::FailoverClient;
 use crate::{
+    client::connection::{ConnectTime, SLOW_NETWORK_ALLOWANCE},
     client::hosts,
+    config::timers::{WAIT_REPEAT_INTERVAL, WAIT_WARNING_TIME},
     expiry::holder::LossReason,
     lease::{Renewer, Requester as _, slow_link_allowance},
     rpc::Call,
@@ -21,6 +23,22 @@ const FOLLOW_PAUSE: Duration = Duration::from_secs(1);
 const LOOKS_PER_WAIT: u32 = 4;
 
 impl FailoverClient {
+    /// Says why a client that has begun without a cluster still has none. Ends when it has one.
+    pub(in crate::client) async fn report_wait_for_cluster(self: Arc<Self>) {
+        runtime::sleep(WAIT_WARNING_TIME).await;
+        while self.connection().cluster == ClusterId::NONE {
+            let time = ConnectTime { within: FOLLOW_PAUSE, allowance_max: SLOW_NETWORK_ALLOWANCE };
+            match self.connector.connect(&*self.clock, time).await {
+                Ok((_, found)) => {
+                    found.transport.shutdown().await;
+                    self.found_other_cluster.notify_one();
+                }
+                Err(error) => tracing::warn!("waiting for the cluster: {error}"),
+            }
+            runtime::sleep(WAIT_REPEAT_INTERVAL).await;
+        }
+    }
+
     /// Moves to the cluster that replaces the present one. Runs until it is dropped.
     pub(in crate::client) async fn follow_cluster(self: Arc<Self>, renewer: Arc<Renewer>) {
         // The first agent that answered may belong to an older generation, and never refuse the client.

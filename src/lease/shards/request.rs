@@ -127,7 +127,7 @@ impl ShardRequest {
     ///
     /// The work ends when its shard is [recalled](Shard::recalled), which a stop of the agent or client also does. The shard is released
     /// when the work and all clones of the `Arc` have ended. An [error](WorkResult) or a panic is logged, and counts as a failure of
-    /// the shard. A refusal by the cluster ends the worker, and [`wait`](crate::Client::wait).
+    /// the shard. A refusal by the cluster ends the worker, and [`wait`](crate::ClusterHandle::wait).
     ///
     /// # Errors
     /// [`ShardError`] if an option is invalid, or outside of a runtime of tokio.

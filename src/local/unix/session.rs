@@ -28,7 +28,9 @@ use crate::{
         self, Either, HostSettings,
         clock::{Clock as _, SystemClock},
         file_system::is_granted,
-        lock, watch,
+        lock,
+        paths::PRIVATE_DIRECTORY_VARIABLE,
+        watch,
     },
     transport::{
         CallError, ConnectionClass, Handler, LocalIdentity, Method, Payload, Peer, Security, TcpSettings,
@@ -57,9 +59,11 @@ struct Session {
 
 /// See [`Local::connect`](crate::local::Local::connect).
 pub(in crate::local) async fn connect(
-    Local { directory, program, unreachable_wait, host }: Local,
+    Local { directory, ttl_max, program, unreachable_wait, host }: Local,
     name: String,
 ) -> Result<Client, LocalError> {
+    let directory = directory
+        .map_err(|detail| LocalError::Directory { path: PRIVATE_DIRECTORY_VARIABLE.into(), detail })?;
     if let Some(path) = &directory
         && let Err(cause) = path.check()
     {
@@ -87,6 +91,9 @@ pub(in crate::local) async fn connect(
     };
     match connected {
         Ok((client, session)) => {
+            // The other clients of the agent may need longer leases.
+            ttl_max.into_iter().for_each(|limit| client.limit_ttl(limit));
+
             let renewer = client.renewer().clone();
             renewer.set_earlier_leases(launcher.earlier_leases());
             let tasks = client.tasks().clone();

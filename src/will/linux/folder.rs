@@ -21,7 +21,8 @@ use rustix::{
 };
 
 use crate::{
-    runtime, storage,
+    runtime::{self, paths::path_from_variable},
+    storage,
     types::ClusterId,
     will::{
         EndedWill, FOLDER_VARIABLE,
@@ -52,13 +53,17 @@ pub(crate) struct Folder {
     pub(super) path: PathBuf,
     /// Whether the user has chosen it.
     pub(super) is_named: bool,
+    /// Why the variable names no folder.
+    pub(super) mistake: Option<String>,
 }
 
 impl Folder {
     pub(in crate::will) fn of_this_process() -> Self {
-        match std::env::var_os(FOLDER_VARIABLE).filter(|path| !path.to_string_lossy().trim().is_empty()) {
-            Some(path) => Self { path: path.into(), is_named: true },
-            None => Self { path: format!("/dev/shm/leasehold-wills-{}", own_user()).into(), is_named: false },
+        let default = || format!("/dev/shm/leasehold-wills-{}", own_user()).into();
+        match path_from_variable(FOLDER_VARIABLE) {
+            Ok(Some(path)) => Self { path, is_named: true, mistake: None },
+            Ok(None) => Self { path: default(), is_named: false, mistake: None },
+            Err(mistake) => Self { path: FOLDER_VARIABLE.into(), is_named: true, mistake: Some(mistake) },
         }
     }
 
@@ -68,17 +73,20 @@ impl Folder {
 
     /// Creates the folder if it is missing, and checks it.
     pub(super) fn create(&self) -> io::Result<()> {
-        self.check_absolute()?;
+        self.check_path()?;
         DirBuilder::new().recursive(true).mode(0o700).create(&self.path)?;
         self.check()
     }
 
-    fn check_absolute(&self) -> io::Result<()> {
+    fn check_path(&self) -> io::Result<()> {
+        if let Some(mistake) = &self.mistake {
+            return Err(io::Error::other(mistake.clone()));
+        }
         if self.path.is_absolute() { Ok(()) } else { Err(io::Error::other("its path is not absolute")) }
     }
 
     fn check(&self) -> io::Result<()> {
-        self.check_absolute()?;
+        self.check_path()?;
 
         // Every user may create the default's name, also as a link.
         let found = fs::symlink_metadata(&self.path)?;

@@ -29,7 +29,7 @@ fn entry(cluster: ClusterId, lease: u128) -> Entry {
 /// The usual folder for temporary files may be in an overlay.
 fn new_folder() -> (TempDir, Folder) {
     let temporary = TempDir::new_in("/dev/shm").unwrap();
-    let folder = Folder { path: temporary.path().to_owned(), is_named: true };
+    let folder = Folder { path: temporary.path().to_owned(), is_named: true, mistake: None };
     (temporary, folder)
 }
 
@@ -158,7 +158,7 @@ fn unfit_folder_gets_no_will() {
         ("wills".into(), true, "not absolute"),
         ("/proc".into(), true, "its file system is none of"),
     ] {
-        let folder = Folder { path, is_named };
+        let folder = Folder { path, is_named, mistake: None };
         let error = Slots::default().write(entry(OURS, 7), &folder).unwrap_err().to_string();
         assert!(error.contains(expected) && error.contains("LEASEHOLD_WILL_DIR"), "{error}");
     }

@@ -293,10 +293,10 @@ impl Cluster {
     }
 }
 
-/// Starts a [`TestCluster`], once there is room for its files.
+/// Starts a [`TestCluster`] that accepts any ttl, once there is room for its files.
 pub async fn start_test_cluster(size: usize) -> TestCluster {
     open_files::reserve();
-    TestCluster::start(size).await.unwrap()
+    TestCluster::start_with_ttl_max(size, Duration::from_hours(24)).await.unwrap()
 }
 
 /// The only agent of a cluster over TCP, without a data directory.

@@ -9,7 +9,7 @@
         with agent.lock("orders.db", ttl=10, blocking_timeout=30) as lease:
             store.append(record, token=lease.token)
 
-`leasehold.testing` has a cluster for tests.
+`from_env` lets the environment choose among these. `leasehold.testing` has a cluster for tests.
 
 Arguments:
 
@@ -65,6 +65,7 @@ from ._errors import (
 )
 from ._fence import Fence
 from ._fenced_object import FencedObject
+from ._from_env import afrom_env, from_env
 from ._lease import Lease, Lost, Recalled
 from ._lock import Lock
 from ._peers import Peers
@@ -118,10 +119,12 @@ __all__ = [
     "Worker",
     "WriteConflict",
     "aconnect",
+    "afrom_env",
     "ainit",
     "alocal",
     "aper_host",
     "connect",
+    "from_env",
     "init",
     "local",
     "per_host",

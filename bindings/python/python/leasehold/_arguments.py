@@ -70,13 +70,6 @@ def variable_is_on(name: str) -> bool:
     return os.environ.get(name, "").strip().lower() in _TRUE
 
 
-def refuse_quoted_true(name: str) -> None:
-    """Raises `Rejected` if this environment variable would mean true without its quotes."""
-    value = refuse_secret(os.environ.get(name, "").strip(), name)
-    if value.strip("\"'").lower() in _TRUE:
-        raise Rejected(f"{name} can't be {value!r}; write true or false, without quotes")
-
-
 def name_list(names: str | Iterable[str]) -> list[str]:
     """Commas separate the names in a string. Spaces around a name don't belong to it."""
     if isinstance(names, str):

@@ -8,14 +8,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 from . import _native
-from ._arguments import (
-    LONGEST_TIMEOUT,
-    Duration,
-    address_list,
-    refuse_quoted_true,
-    timeout_seconds,
-    variable_is_on,
-)
+from ._arguments import LONGEST_TIMEOUT, Duration, address_list, timeout_seconds
 from ._cluster import Cluster, Tls, check_name, checked_cluster_name, warn_of_unknown_variables
 from ._errors import Rejected
 from ._events import result, wait
@@ -75,6 +68,7 @@ def _client_settings(
     limit = timeout_seconds(connect_within)
     return {
         "from_env": False,
+        "in_background": False,
         "agents": address_list(agents),
         "peers": native_lists(peers),
         "lan": lan,
@@ -96,12 +90,7 @@ def _connect_from_env(
     settings = _client_settings(agents, name, connect_within) | {"from_env": True}
     if connect_within is None:
         settings["connect_within"] = None
-    others = [os.environ.get(f"LEASEHOLD_{variable}") for variable in ("CONNECT", "TICKET", "TICKET_FILE")]
-    has_other = settings["agents"] or any(others) or variable_is_on("LEASEHOLD_LAN")
-    # The library refuses both at once.
-    if variable_is_on("LEASEHOLD_LOCAL") and not has_other:
-        # If the LAN was meant, locks of this machine would exclude no other host.
-        refuse_quoted_true("LEASEHOLD_LAN")
+    if not settings["agents"] and _native.is_local():
         return _connect_local(name, settings["connect_within"])
     return _native.connect(settings)
 
@@ -176,12 +165,14 @@ def _program(purpose: str) -> str:
     return program
 
 
-def _connect_local(name: str | None, within: float | None = None) -> _native.Call[_native.Handle]:
+def _connect_local(
+    name: str | None, within: float | None = None, like_a_fleet: bool = False
+) -> _native.Call[_native.Handle]:
     refuse_eventlet()
     check_name(name)
     # Without the program, the library would run the agent in this process, where a fork would inherit its locks.
     program = _program("the cluster of this machine")
-    return _native.connect_local(_default_name() if name is None else name, program, within)
+    return _native.connect_local(_default_name() if name is None else name, program, within, like_a_fleet)
 
 
 def local(*, name: str | None = None) -> Client:
@@ -237,6 +228,17 @@ def per_host(*, name: str | None = None) -> Client:
 async def aper_host(*, name: str | None = None) -> Client:
     """`per_host` for asyncio."""
     return Client(await result(await in_thread(lambda: _connect_per_host(name))))
+
+
+def connect_as_chosen(choice: str) -> _native.Call[_native.Handle]:
+    """Connects the client of the package's `from_env`, without a wait for a quorum."""
+    if choice == "member":
+        return _connect_per_host(None)
+
+    warn_of_unknown_variables()
+    if choice == "local":
+        return _connect_local(None, like_a_fleet=True)
+    return _native.connect(_client_settings((), None, None) | {"from_env": True, "in_background": True})
 
 
 _INIT_WITHIN = 5.0

@@ -10,7 +10,8 @@ With pytest, the fixture `leasehold_cluster` is a `TestCluster` of three agents:
 For other sizes, use `@pytest.mark.parametrize("leasehold_cluster", [1, 5], indirect=True)`. Without pytest, import
 `leasehold.testing`, and use `with leasehold.testing.TestCluster(5) as cluster:`.
 
-A test cluster allows any ttl, whereas a real cluster refuses a ttl above its `ttl_max`. Delays are in seconds.
+The fixture sets `LEASEHOLD_CONNECT`, and hides the variables of other clusters. So `leasehold.from_env()` reaches it,
+also in a child process. Delays are in seconds.
 """
 
 from __future__ import annotations
@@ -38,15 +39,17 @@ class TestCluster:
 
     The agents have the indexes 0 to `size - 1`, and the names `agent-0` and so on. They run on threads of their own, so
     they serve asyncio, gevent and other processes alike. Their data is in a temporary directory.
+
+    As a fleet does, they refuse a ttl above `ttl_max`. Its default is `LEASEHOLD_TTL_MAX`, or 10 s.
     """
 
     __test__ = False  # pytest would collect it.
 
-    def __init__(self, size: int = 3) -> None:
+    def __init__(self, size: int = 3, *, ttl_max: Duration | None = None) -> None:
         refuse_eventlet()
         if not 1 <= operator.index(size) <= 9:
             raise ValueError(f"a test cluster can't have {size} agents; choose 1 to 9")
-        self._native = wait(_native.TestCluster.start(size))
+        self._native = wait(_native.TestCluster.start(size, None if ttl_max is None else seconds(ttl_max)))
         self._agents = [Agent._of(self._native.agent(index)) for index in range(size)]
         self._clients: list[Client] = []
         self._close_ports_after_fork()

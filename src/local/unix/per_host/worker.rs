@@ -48,7 +48,7 @@ pub(in crate::local) async fn connect(
 ) -> Result<Client, PerHostError> {
     let (connection, Welcome { address, is_ready, timing }) = enter(&agent).await?;
     let addresses = [address].into_iter().chain(agent.settings.discover.iter().cloned());
-    let client = client.agents(addresses).connect_now_or_later(is_ready, timing).await?;
+    let client = client.agents(addresses).connect_now_or_later(is_ready, Some(timing)).await?;
     client.tasks().spawn_with_cleanup(keep_agent(client.tasks().clone(), agent, connection));
     Ok(client)
 }

@@ -23,7 +23,7 @@ in its own directory.
 Variables on a replica, with which `from_env` forms or finds the cluster:
   LEASEHOLD_DISCOVER   the addresses of all replicas, with port 7100
   LEASEHOLD_EXPECT     the number of replicas
-  LEASEHOLD_CONNECT    the same addresses, beginning with this replica's
+  LEASEHOLD_CONNECT    with --agents: the same, beginning with this replica's
   LEASEHOLD_SECRET     a new secret, so the cluster has TLS
   LEASEHOLD_DATA_DIR   a directory that outlives restarts, but not the run
   LEASEHOLD_LOCAL_DIR  another such directory

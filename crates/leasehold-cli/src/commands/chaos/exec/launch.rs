@@ -72,15 +72,17 @@ pub(super) fn agent_address(host: usize) -> String {
 pub(super) struct Fleet {
     pub(super) secret: Secret,
     replicas: usize,
+    has_agents: bool,
     data_dirs: PathBuf,
     program: Vec<OsString>,
 }
 
 impl Fleet {
-    pub(super) fn new(replicas: usize, data_dirs: &Path, program: &[OsString]) -> Self {
+    pub(super) fn new(replicas: usize, has_agents: bool, data_dirs: &Path, program: &[OsString]) -> Self {
         Self {
             secret: Secret::generate(),
             replicas,
+            has_agents,
             data_dirs: data_dirs.to_owned(),
             program: program.to_vec(),
         }
@@ -95,6 +97,10 @@ impl Fleet {
         command
             .env("LEASEHOLD_DISCOVER", self.addresses(0))
             .env("LEASEHOLD_EXPECT", self.replicas.to_string());
+        // With it, `from_env` would make every replica a client, of a cluster that nobody runs.
+        if !self.has_agents {
+            command.env_remove("LEASEHOLD_CONNECT");
+        }
         command.env("LEASEHOLD_DATA_DIR", self.data_dirs.join(replica_name(host)));
         // Otherwise the replica would reach the user's own local cluster, through its Unix socket.
         command.env("LEASEHOLD_LOCAL_DIR", self.data_dirs.join(format!("{}-local", replica_name(host))));

@@ -122,7 +122,7 @@ impl<'a> Trial<'a> {
     pub(super) fn prepare(args: &'a ExecArgs, seed: u64, signals: Signals) -> Result<Self, CliError> {
         let replicas = usize::from(args.replicas);
         let hosts = Hosts::create(replicas, seed).map_err(unavailable)?;
-        let fleet = Fleet::new(replicas, hosts.dir(), &args.command);
+        let fleet = Fleet::new(replicas, args.agents, hosts.dir(), &args.command);
         let roles: &[Role] = if args.agents { &[Role::Agent, Role::Program] } else { &[Role::Program] };
         let sources = roles.iter().flat_map(|&role| (0..replicas).map(move |host| source(host, role)));
         let captures = sources

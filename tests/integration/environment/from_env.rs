@@ -1,0 +1,127 @@
+//! `leasehold::from_env`, and the limits that stand in for those of a fleet.
+
+use std::time::Duration;
+
+use leasehold::{
+    Agent, ClusterHandle, Error,
+    environment::values::{Choice, choose},
+    errors::AcquireError,
+    local::Local,
+    test_cluster::TestCluster,
+};
+
+use super::{Variables, run_with};
+use crate::cluster::fixture::{free_addresses, with_timeout};
+
+async fn accepts_ttl(cluster: &ClusterHandle, seconds: u64) -> bool {
+    match cluster.lease("ttl").ttl(Duration::from_secs(seconds)).acquire().await {
+        Ok(_) => true,
+        Err(AcquireError::Refused { detail, .. }) if detail.contains("is too long") => false,
+        Err(error) => panic!("{error}"),
+    }
+}
+
+#[test]
+fn environment_chooses_a_client_a_member_or_this_machine() {
+    let cases: [(Variables<'_>, _); 10] = [
+        (&[("CONNECT", "a:1"), ("DISCOVER", "a:1")], Choice::Client),
+        (&[("TICKET_FILE", "ticket"), ("DISCOVER", "a:1")], Choice::Client),
+        (&[("LAN", "true")], Choice::Client),
+        (&[("LAN", "true"), ("DATA_DIR", "data")], Choice::LanMember),
+        (&[("DISCOVER", "a:1"), ("CONNECT", " ")], Choice::Member),
+        (&[("FOUNDER", "a:1"), ("LOCAL", "false")], Choice::Member),
+        (&[("JOIN", "a:1"), ("LAN", "off")], Choice::Member),
+        (&[("LOCAL", "true")], Choice::Local),
+        (&[("LOCAL", "true"), ("TTL_MAX", "1m"), ("LAN", "false")], Choice::Local),
+        (&[("LOCAL", "true"), ("NAME", "the lease of an outer `run`")], Choice::Local),
+    ];
+    let Some(case) = run_with(&cases.map(|(variables, _)| variables)) else { return };
+    assert_eq!(choose().unwrap(), cases[case].1);
+}
+
+#[tokio::test]
+async fn empty_or_contradictory_environment_is_refused_with_the_three_choices() {
+    let cases: [Variables<'_>; 8] = [
+        &[],
+        &[("EXPECT", "3")],
+        &[("LOCAL", "false")],
+        &[("LOCAL", "true"), ("DISCOVER", "a:1")],
+        &[("LOCAL", "true"), ("FOUNDER", "a:1")],
+        &[("LOCAL", "true"), ("SECRET_FILE", "secret")],
+        &[("LOCAL", "true"), ("LAN", "true")],
+        &[("LOCAL", "true"), ("CONECT", "a:1")],
+    ];
+    let Some(_) = run_with(&cases) else { return };
+    let Err(Error::Config(error)) = leasehold::from_env().await else { panic!("it was not refused") };
+    for choice in ["LEASEHOLD_LOCAL=true", "LEASEHOLD_DISCOVER", "LEASEHOLD_CONNECT"] {
+        assert!(error.to_string().contains(choice), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn new_path_that_no_shell_has_expanded_is_refused() {
+    let cases: [Variables<'_>; 4] = [
+        &[("DISCOVER", "127.0.0.1:1"), ("DATA_DIR", "/dev/shm/${STATE}/data")],
+        &[("DISCOVER", "127.0.0.1:1"), ("DATA_DIR", "~/data")],
+        &[("CONNECT", "127.0.0.1:1"), ("WILL_DIR", "/dev/shm/wills-$USER")],
+        &[("LOCAL", "true"), ("LOCAL_DIR", "/dev/shm/$USER")],
+    ];
+    let Some(case) = run_with(&cases) else { return };
+    let error = leasehold::from_env().await.unwrap_err().to_string();
+    assert!(error.contains(cases[case][1].0) && error.contains("no shell has expanded"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn member_runs_as_long_as_its_handle_and_frees_its_port_at_a_close() {
+    let (address, dir) = (free_addresses(1).remove(0), tempfile::tempdir().unwrap());
+    let variables =
+        [("FOUNDER", &*address), ("DATA_DIR", dir.path().to_str().unwrap()), ("DANGER_HOLDERS_GONE", "true")];
+    let Some(_) = run_with(&[&variables]) else { return };
+
+    let cluster = leasehold::from_env().await.unwrap().clone();
+    with_timeout("a grant", cluster.acquire("orders")).await.unwrap().release().await.unwrap();
+
+    let (waited, ()) = with_timeout("the end", async { tokio::join!(cluster.wait(), cluster.close()) }).await;
+    waited.unwrap();
+    assert!(cluster.acquire("orders").await.is_err());
+    std::net::TcpListener::bind(std::env::var("LEASEHOLD_FOUNDER").unwrap()).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn client_may_start_before_its_cluster() {
+    let Some(_) = run_with(&[&[("CONNECT", &free_addresses(1)[0])]]) else { return };
+    let (address, dir) = (std::env::var("LEASEHOLD_CONNECT").unwrap(), tempfile::tempdir().unwrap());
+
+    let cluster = leasehold::from_env().await.unwrap();
+    let agent = Agent::builder("late").founders([address]).data_dir(dir.path()).danger_holders_gone();
+    let (lease, agent) =
+        with_timeout("a grant", async { tokio::join!(cluster.acquire("orders"), agent.start()) }).await;
+
+    let (lease, agent) = (lease.unwrap(), agent.unwrap());
+    assert_eq!(agent.holder("orders").await.unwrap().unwrap().token, lease.token());
+    drop(lease);
+    cluster.close().await;
+    agent.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn laptop_and_test_cluster_refuse_the_ttls_that_a_fleet_would() {
+    let dir = tempfile::tempdir().unwrap();
+    let local = [("LOCAL", "true"), ("LOCAL_DIR", dir.path().to_str().unwrap())];
+    let cases = ["", "1m", "5s"].map(|ttl_max| [local[0], local[1], ("TTL_MAX", ttl_max)]);
+    let Some(case) = run_with(&cases.each_ref().map(|variables| &variables[..])) else { return };
+    let longest = [10, 60, 5][case];
+
+    let (laptop, test) = (leasehold::from_env().await.unwrap(), TestCluster::start(1).await.unwrap());
+    for cluster in [&laptop, &*test.agent(0).unwrap()] {
+        assert!(accepts_ttl(cluster, longest).await && !accepts_ttl(cluster, longest + 1).await);
+        cluster.acquire("default").await.unwrap().release().await.unwrap();
+    }
+
+    // A program that states its choice has no fleet to mind.
+    let stated = Local::new().connect("stated").await.unwrap();
+    assert!(accepts_ttl(&stated, 3_600).await);
+    stated.close().await;
+    laptop.close().await;
+    test.shutdown().await;
+}

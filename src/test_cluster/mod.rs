@@ -30,6 +30,7 @@ use self::{
 use crate::{
     agent::Agent,
     client::Client,
+    config::ConfigFault,
     environment::fleet_ttl_max,
     error::{ConnectError, StartError},
     lease::Watchdogs,
@@ -458,7 +459,9 @@ fn explain(error: impl Into<TestClusterError>) -> TestClusterError {
     let error = error.into();
 
     // More files don't make a name valid.
-    if matches!(error, TestClusterError::Connect(ConnectError::Config(_))) {
+    if let TestClusterError::Connect(ConnectError::Config(config)) = &error
+        && !matches!(config.faults[..], [ConfigFault::NoDefaultSecret { .. }])
+    {
         return error;
     }
 

@@ -145,7 +145,9 @@ impl Security {
 
 /// `None` for a test cluster in a build without TLS. Blocks.
 fn find_default_secret(addresses: &[String]) -> Result<Option<Secret>, Diagnostic> {
-    match addresses.iter().find_map(|address| TestPort::secret_at(address)) {
+    let of_test_cluster =
+        addresses.iter().find_map(|address| TestPort::secret_at(address).transpose()).transpose();
+    match of_test_cluster.map_err(|error| text!["can't look for a test cluster: {error}"])? {
         Some(text) if text.is_empty() => Ok(None),
         #[cfg(feature = "tls")]
         Some(text) => text.parse().map(Some).map_err(|_| text!["the secret of the test cluster is damaged"]),

@@ -45,12 +45,13 @@ impl TestPort {
     }
 
     /// The secret, if a test cluster of this user has this address. Blocks.
-    pub(super) fn secret_at(address: &str) -> Option<String> {
-        let (host, port) = split_address(address)?;
-        if host.parse() != Ok(Ipv4Addr::LOCALHOST) && !host.eq_ignore_ascii_case("localhost") {
-            return None;
-        }
-        paths(port).iter().find_map(|path| read_if_locked(path))
+    pub(super) fn secret_at(address: &str) -> io::Result<Option<String>> {
+        let is_own_host =
+            |host: &str| host.parse() == Ok(Ipv4Addr::LOCALHOST) || host.eq_ignore_ascii_case("localhost");
+        let Some((_, port)) = split_address(address).filter(|(host, _)| is_own_host(host)) else {
+            return Ok(None);
+        };
+        paths(port).iter().find_map(|path| read_if_locked(path).transpose()).transpose()
     }
 }
 
@@ -71,29 +72,39 @@ fn paths(port: u16) -> [PathBuf; 2] {
     [usual.join(&name), temporary.join(&name)]
 }
 
-fn read_if_locked(path: &Path) -> Option<String> {
-    let file = open_own_file(path)?;
-    let is_locked = !is_granted(file.try_lock()).ok()?;
-    is_locked.then(|| io::read_to_string(file).ok())?
+fn read_if_locked(path: &Path) -> io::Result<Option<String>> {
+    match open_own_file(path)? {
+        Some(file) if !is_granted(file.try_lock())? => io::read_to_string(file).map(Some),
+        _ => Ok(None),
+    }
 }
 
 /// Another user may have put anything there, such as a link, or a pipe that never opens.
 #[cfg(unix)]
-fn open_own_file(path: &Path) -> Option<File> {
+fn open_own_file(path: &Path) -> io::Result<Option<File>> {
     use std::os::unix::fs::MetadataExt as _;
 
-    use rustix::fs::{Mode, OFlags};
+    use rustix::{
+        fs::{Mode, OFlags},
+        io::Errno,
+    };
 
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    let file = File::from(rustix::fs::open(path, flags, Mode::empty()).ok()?);
-    let found = file.metadata().ok()?;
-    (found.is_file() && found.uid() == own_uid() && found.mode() & 0o077 == 0).then_some(file)
+    let file = match rustix::fs::open(path, flags, Mode::empty()) {
+        Ok(file) => File::from(file),
+        // The file may exist, and the caller would go on with a wrong secret.
+        Err(error @ (Errno::MFILE | Errno::NFILE)) => return Err(error.into()),
+        Err(_) => return Ok(None),
+    };
+
+    let found = file.metadata()?;
+    Ok((found.is_file() && found.uid() == own_uid() && found.mode() & 0o077 == 0).then_some(file))
 }
 
 /// Each user has their own temporary directory.
 #[cfg(not(unix))]
-fn open_own_file(path: &Path) -> Option<File> {
-    File::open(path).ok()
+fn open_own_file(path: &Path) -> io::Result<Option<File>> {
+    Ok(File::open(path).ok())
 }
 
 #[cfg(unix)]
@@ -111,7 +122,7 @@ mod tests {
     fn secret_counts_only_for_its_address_and_while_its_cluster_lives() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
-        let secret_at = |host: &str| TestPort::secret_at(&format!("{host}:{}", address.port()));
+        let secret_at = |host: &str| TestPort::secret_at(&format!("{host}:{}", address.port())).unwrap();
 
         let announced = TestPort::announce(address, "text").unwrap();
         assert_eq!(secret_at("127.0.0.1").as_deref(), Some("text"));

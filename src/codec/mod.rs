@@ -83,10 +83,14 @@ pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
 /// The same as [`encode`], at the end of a buffer.
 pub(crate) fn encode_into<T: Serialize>(value: &T, bytes: &mut Vec<u8>) {
     let start = bytes.len();
-    let complete_since = encode_in(OLDEST_FORMAT_VERSION, value, bytes);
-    if complete_since > OLDEST_FORMAT_VERSION {
+
+    // A field that a version lacks may contain an even newer one, which shows only in the next round.
+    let mut version = OLDEST_FORMAT_VERSION;
+    while let complete_since = encode_in(version, value, bytes)
+        && complete_since > version
+    {
         bytes.truncate(start);
-        encode_in(complete_since, value, bytes);
+        version = complete_since;
     }
 }
 

@@ -164,6 +164,16 @@ mod tests {
     }
 
     #[test]
+    fn stored_value_keeps_a_new_field_inside_an_older_one() {
+        #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+        struct Inner(#[serde(with = "Since::<6>")] u8);
+        #[derive(Debug, PartialEq, Serialize, Deserialize)]
+        struct Outer(#[serde(with = "Since::<4>")] Inner);
+
+        assert_eq!(encode(&Outer(Inner(9))), [6, 9]);
+    }
+
+    #[test]
     fn older_program_reads_what_does_not_need_the_newer_version() {
         let [old, new] = [None, Some("x")].map(|added| encode(&value(added)));
         let _older_program = enter_program(1);

@@ -63,7 +63,7 @@ class Recorder:
         self.acquire(f"{prefix}/revoked", "anna")
         self.cluster.query("revoke", f"{prefix}/revoked", "--reason", "maintenance", "--as", "operator")
         for name, exit_code in [("job", 0), ("failed-job", 3)]:
-            lease_id = self.acquire(f"{prefix}/{name}", "anna", once_per_ms=366 * DAY_MS)
+            lease_id = self.acquire(f"{prefix}/{name}", "anna", cron="@yearly")
             self.post("release", lease_id=lease_id, exit_code=exit_code)
         self.acquire(f"{prefix}/größe 1", "jürgen")
         self.create_sets_and_shards(prefix)
@@ -82,7 +82,7 @@ class Recorder:
         self.acquire(f"{prefix}/set-b", "cleo", names=[f"{prefix}/free"], wait_ms=1, metadata="waits for two")
         for agent in ["anna", "bert", "cleo"]:
             self.acquire(f"{prefix}/any", agent, any_of=[f"{prefix}/any-a", f"{prefix}/any-b"], wait_ms=1)
-        lease_id = self.acquire(f"{prefix}/late-job", "anna", once_per_ms=366 * DAY_MS, late_ms=5000)
+        lease_id = self.acquire(f"{prefix}/late-job", "anna", cron="@yearly")
         self.post("release", lease_id=lease_id)
         # The cluster knows a shard group only as these leases.
         for number, agent in enumerate(["anna", "bert"]):
@@ -99,8 +99,8 @@ class Recorder:
         return ["a", "b", "c", "d"]
 
     def end_with_a_run(self) -> list[str]:
-        self.post("release", lease_id=self.acquire("done", "anna", once_per_ms=366 * DAY_MS), exit_code=0)
-        self.acquire("running", "anna", once_per_ms=366 * DAY_MS)
+        self.post("release", lease_id=self.acquire("done", "anna", cron="@yearly"), exit_code=0)
+        self.acquire("running", "anna", cron="@yearly")
         return ["done", "running"]
 
     def end_with_a_lock_delay(self) -> list[str]:
@@ -170,7 +170,7 @@ def record_local(stack: ExitStack, folder: Path, program: Path, archive: Path) -
 
     server = Process(stack, folder / "server", program, "local-server", directory)
     wait_for("the server", (directory / "endpoint").exists)
-    output("run", "job", "--once-per", "366d", "--", "true")
+    output("run", "job", "--cron", "@yearly", "--", "true")
     holder = Process(stack, folder / "holder", program, "run", "held", "--ttl", "24h", *HOLD, variables=variables)
     holder.wait_for_output("\n")
     reports = {

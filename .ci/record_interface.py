@@ -3,7 +3,7 @@
 The file compiles as long as the library keeps that interface. `.ci/released` checks that. To record a release, run the
 first command in its source, and the second in today's:
 
-    RUSTC_BOOTSTRAP=1 cargo rustdoc --lib --features chaos,conformance,http,lan,metrics,object_store-0_14,tls \\
+    RUSTC_BOOTSTRAP=1 cargo rustdoc --lib --features chaos,conformance,cron,http,lan,metrics,object_store-0_14,tls \\
         -- -Z unstable-options --output-format json
     python3 .ci/record_interface.py target/doc/leasehold.json VERSION
 

@@ -5,7 +5,7 @@
 //!
 //! | metric | kind | labels | meaning |
 //! | --- | --- | --- | --- |
-//! | `leasehold_acquire_seconds` | histogram | `outcome` | the duration of an acquisition, from the call to its result: `granted`, `held`, `already_ran`, `timed_out`, `unavailable`, `unknown`, `refused` or `stopped` |
+//! | `leasehold_acquire_seconds` | histogram | `outcome` | the duration of an acquisition, from the call to its result: `granted`, `held`, `already_ran`, `missed`, `timed_out`, `unavailable`, `unknown`, `refused` or `stopped` |
 //! | `leasehold_held` | gauge | | the leases in this process, including lost ones that are not dropped yet |
 //! | `leasehold_ended_total` | counter | `reason` | the leases that ended: `released`, `renewal_timeout`, `renewal_rejected`, `revoked`, `transferred`, `clock_went_back`, `cluster_lost` or `stopped` |
 //! | `leasehold_renewals_total` | counter | `outcome` | the renewals of leases and waiters: `extended`, `rejected`, or `unanswered` and sent again |
@@ -100,6 +100,7 @@ pub(crate) fn record_acquire(result: Result<(), &AcquireError>, duration: impl F
         Ok(()) => "granted",
         Err(AcquireError::Held { .. } | AcquireError::InLockDelay { .. }) => "held",
         Err(AcquireError::AlreadyRan { .. }) => "already_ran",
+        Err(AcquireError::SlotMissed { .. }) => "missed",
         Err(AcquireError::TimedOut { .. }) => "timed_out",
         Err(AcquireError::Unavailable { .. }) => "unavailable",
         Err(AcquireError::Unknown { .. }) => "unknown",

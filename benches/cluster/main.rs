@@ -10,7 +10,7 @@
 //! - `-- agents --agents=3,50` measures fleets of these sizes. With `--features tls`, they use TLS.
 //! - `-- --json` prints the table as one line of JSON. `benches/against-release` reads it, to compare two commits.
 //!
-//! The groups `allocations`, `expiry`, `disk`, `learners`, `snapshot` and `shards` have all their agents in this process. In the others,
+//! The groups `allocations`, `expiry`, `disk`, `learners`, `snapshot`, `schedules` and `shards` have all their agents in this process. In the others,
 //! each agent is a process. In `hosts` and `packets` they talk over TLS between network namespaces, otherwise over loopback TCP.
 
 #![allow(
@@ -40,6 +40,7 @@ mod overload;
 mod process_cluster;
 mod report;
 mod scale;
+mod schedules;
 mod shards;
 mod speed;
 mod tasks;
@@ -75,6 +76,7 @@ const GROUPS: &[(&str, Measure)] = &[
     ("disk", |options, folder, report| block_on(disk::measure(options, folder, report))),
     ("learners", |options, folder, report| block_on(scale::learners(options, folder, report))),
     ("snapshot", |options, folder, report| block_on(scale::snapshot(options, folder, report))),
+    ("schedules", |options, folder, report| block_on(schedules::measure(options, folder, report))),
     ("shards", |options, folder, report| block_on(shards::rebalancing(options, folder, report))),
 ];
 

@@ -43,7 +43,7 @@ SHARED_VARIABLES["LEASEHOLD_DANGER_PLAINTEXT"] = "true"
 
 # These three are also in `caller.rs`.
 TTL_SECONDS = 60
-JOB_PERIOD_SECONDS = 3600
+JOB_SCHEDULE = "@yearly"
 ACQUIRES_AT_ONCE = 500
 FENCE_TABLE = "CREATE TABLE IF NOT EXISTS fence (name TEXT PRIMARY KEY, token BIGINT NOT NULL, writes BIGINT NOT NULL)"
 
@@ -182,7 +182,7 @@ class Python(Caller):
             "ttl": TTL_SECONDS,
             "shared": request.shared,
             "permits": request.permits,
-            "once_per": JOB_PERIOD_SECONDS if request.is_job else None,
+            "cron": JOB_SCHEDULE if request.is_job else None,
             "watchdog": request.watchdog,
             "yield_to": request.yields,
             "yield_after": 0,
@@ -398,14 +398,14 @@ class Http(Caller):
             "wait_ms": wait_ms,
             "mode": "shared" if request.shared else "permits" if request.permits else "exclusive",
             "permits": request.permits,
-            "once_per_ms": JOB_PERIOD_SECONDS * 1000 if request.is_job else None,
+            "cron": JOB_SCHEDULE if request.is_job else None,
             "program": request.program,
         }
         answer(self.http, "/v1/acquire", body, statuses)
         return body["lease_id"]
 
     def release(self, lease_id: str) -> None:
-        answer(self.http, "/v1/release", {"lease_id": lease_id})
+        answer(self.http, "/v1/release", {"lease_id": lease_id, "exit_code": 0})
 
     def pair(self, request: Request) -> None:
         self.release(self.acquire(request, wait_ms=30_000, statuses=[200]))
@@ -461,7 +461,7 @@ class Cli(Command):
         flags = [f"--subtree={root}" for root in request.subtrees]
         flags += ["--any"] * request.is_any + ["--shared"] * request.shared + ["--watchdog"] * request.watchdog
         flags += [f"--permits={request.permits}"] if request.permits else []
-        flags += [f"--once-per={JOB_PERIOD_SECONDS}s"] if request.is_job else []
+        flags += [f"--cron={JOB_SCHEDULE}"] if request.is_job else []
         self.leasehold("run", *request.names, *flags, "--", "true")
 
     def leases(self, prefix: str, count: int) -> None:

@@ -388,7 +388,7 @@ impl AgentBuilder {
     }
 
     /// **Danger.** You vouch that no lease of an earlier cluster is held whenever this agent forms a new one. That
-    /// cluster skips the bootstrap wait, also after a loss of all data directories. So
+    /// cluster skips the bootstrap wait, and may repeat a job's slot, also after a loss of all data directories. So
     /// [`expect`](Self::expect) implies no limit of the ttl. For tests; needs a data directory.
     pub fn danger_holders_gone(mut self) -> Self {
         self.holders_gone = true;

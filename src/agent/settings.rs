@@ -43,10 +43,15 @@ impl AgentSettings {
         self.timing.election_timeout_max * ATTEMPT_ELECTIONS
     }
 
+    /// Whether a new cluster needn't allow for an earlier one: it is the local cluster, or one for tests.
+    pub(super) fn has_no_predecessor(&self) -> bool {
+        self.holders_gone || self.backends.is_in_process()
+    }
+
     /// How long a new cluster of these members grants nothing. Clients may still hold leases of the cluster before, in
     /// which any of them may have set the limit. There is no such cluster inside one process.
     pub(super) fn bootstrap_wait<'a>(&self, members: impl IntoIterator<Item = &'a Member>) -> Duration {
-        if self.holders_gone || self.backends.is_in_process() {
+        if self.has_no_predecessor() {
             return Duration::ZERO;
         }
 

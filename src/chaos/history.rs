@@ -20,7 +20,7 @@ pub use self::{
     watches::{WatchRecord, WatchSession, WatchedNames},
 };
 pub(crate) use self::{
-    clusters::{ClusterRun, LeaseRun},
+    clusters::{ClusterRun, JobRun, LeaseRun},
     sets::Scope,
 };
 use super::{environment::FailpointEffect, faults::NOTICED_CLOCK_JUMP, lasting::LastingFaults};
@@ -101,6 +101,10 @@ pub struct History {
     pub(crate) clusters: BTreeMap<ClusterId, ClusterRun>,
     /// The agents whose clocks have jumped back. Unlike `faults`, it includes the operations of the script.
     pub(crate) clocks_set_back: BTreeSet<usize>,
+    /// The largest error that a fault or the script has given to a wall clock.
+    pub(crate) wall_clock_error_max: Duration,
+    /// The runs of scheduled jobs whose lease a program has got, in every workload.
+    pub(crate) job_runs: Vec<JobRun>,
 }
 
 /// An entry of the log.
@@ -229,9 +233,9 @@ pub struct LoggedChange {
     pub mode: Mode,
     /// The lock delay of the lease or waiter.
     pub lock_delay: Duration,
-    /// The period of a job that runs once per period. Zero for any other lease.
+    /// The length of the slot of a scheduled job. Zero for any other lease.
     pub period: Duration,
-    /// The tick of such a job, by the leader's wall clock. `None` for any other lease, and while the cluster has format 1.
+    /// The start of that slot. `None` for any other lease.
     pub tick_unix_ms: Option<u64>,
     /// Whether such a job may repeat a failed run.
     pub retry_failed: bool,

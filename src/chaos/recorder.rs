@@ -110,6 +110,10 @@ impl Recorder {
             NemesisOp::Pause(agent) | NemesisOp::Suspend(agent) => drop(state.paused.insert(*agent)),
             NemesisOp::Resume(agent) | NemesisOp::Restart(agent) => drop(state.paused.remove(agent)),
             NemesisOp::ClockBack { agent, .. } => drop(state.history.clocks_set_back.insert(*agent)),
+            NemesisOp::WallClock { wrong_ms, .. } => {
+                let error_max = &mut state.history.wall_clock_error_max;
+                *error_max = Duration::from_millis(wrong_ms.unsigned_abs()).max(*error_max);
+            }
             _ => {}
         }
     }

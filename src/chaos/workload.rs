@@ -25,6 +25,7 @@ use crate::{
     error::{AcquireError, ReadError, ReleaseError, RenewError},
     lease::{LeaseRequest, Released, TransferError},
     runtime::{Either, select2},
+    state_machine::Slot,
     state_machine::TransferTo,
     types::{Mode, Name, limits::METADATA_BYTES_MAX},
 };
@@ -43,9 +44,9 @@ const PERMITS_COUNT: u32 = 2;
 /// The maximum ttl and lock delay.
 const TTL_MAX: Duration = Duration::from_secs(6);
 const LOCK_DELAY_MAX: Duration = Duration::from_millis(1_500);
-/// A job that runs once per period.
+/// A scheduled job.
 const JOB: &str = "nightly";
-const JOB_PERIOD: Duration = Duration::from_secs(5);
+const JOB_SLOT_MS: u64 = 5_000;
 
 /// Shared by all clients.
 struct Workload {
@@ -302,7 +303,11 @@ async fn run_job(workload: Rc<Workload>, agent: usize, handle: Agent) {
     let Ok(name) = Name::new(JOB) else { return };
     while handle.status().stopped.is_none() {
         sim.sleep(sim.random_duration(Duration::ZERO, S)).await;
-        let mut request = handle.lease(JOB).once_per(JOB_PERIOD).ttl(2 * S).wait_at_most(10 * S);
+
+        // The slots of `*/5 * * * * *`, which need no time zones.
+        let start_unix_ms = sim.wall_unix_ms() / JOB_SLOT_MS * JOB_SLOT_MS;
+        let slot = Slot { start_unix_ms, end_unix_ms: start_unix_ms + JOB_SLOT_MS, schedule: 0 };
+        let mut request = handle.lease(JOB).for_slot(slot).ttl(2 * S).wait_at_most(10 * S);
         if sim.random_below(2) == 0 {
             request = request.retry_failed();
         }

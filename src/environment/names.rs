@@ -62,7 +62,7 @@ pub(super) const SETTINGS: &[&str] = &[
 ];
 /// `leasehold run` gives these to its command, except for the last three, which choose a program, seeds and faults for tests.
 const OTHERS: &[&str] =
-    &["LEASE_ID", "NAME", "NAMES", "PROGRAM_ID", "SUBTREES", "TOKEN", "PROGRAM", "SEEDS", "FAULTS"];
+    &["LEASE_ID", "NAME", "NAMES", "PROGRAM_ID", "SLOT", "SUBTREES", "TOKEN", "PROGRAM", "SEEDS", "FAULTS"];
 /// A setting with a name of this length resembles no other word by chance. `URL` is two typos from `TTL`.
 const DISTINCT_CHARS_MIN: usize = 8;
 /// No setting has a longer name, and comparing a very long one is slow.

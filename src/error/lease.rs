@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use super::ScheduleError;
 use crate::{
     config::TtlError,
     expiry::holder::LeaseLost,
     rpc::{Cause, Detail},
-    state_machine::{HolderInfo, RunInfo},
+    state_machine::{HolderInfo, MissReason, RunInfo, Slot},
     types::{
         AgentName, Diagnose, Diagnostic, Mode, Name, NameError, SetError,
         limits::{METADATA_BYTES_MAX, PERMITS_MAX},
@@ -60,15 +61,21 @@ pub enum AcquireError {
         /// The holder.
         holder: Box<HolderInfo>,
     },
-    /// *No effect*: the period is too long or zero, or the lease is not exclusive.
-    InvalidPeriod {
-        /// The requested period.
-        period: Duration,
-        /// The mode of the lease.
-        mode: Mode,
+    /// *No effect*: the schedule or its time zone is wrong, or the lease is not exclusive.
+    #[error(transparent)]
+    InvalidSchedule(#[from] ScheduleError),
+    /// *Nothing is held*: the caller can't run this slot of a scheduled job, and no run of it is known.
+    #[non_exhaustive]
+    SlotMissed {
+        /// The name.
+        name: Name,
+        /// The slot.
+        slot: Slot,
+        /// Why it is missed.
+        reason: MissReason,
     },
-    /// *No effect*: the job runs once per period ([`LeaseRequest::once_per`](crate::leases::LeaseRequest::once_per)). It has run in
-    /// this period, or runs now. If that run [has failed](RunInfo::has_failed), the job's work is not done.
+    /// *No effect*: the scheduled job has run in this slot, or runs now. If that run [has failed](RunInfo::has_failed), the job's
+    /// work is not done.
     AlreadyRan {
         /// The name.
         name: Name,
@@ -145,9 +152,10 @@ impl Diagnose for AcquireError {
             ]
             .help("try again later, or wait for it"),
             Self::Held { name, holder } => describe_held(name, holder),
-            Self::InvalidPeriod { period, mode } => mistakes::period(*period, *mode),
+            Self::InvalidSchedule(error) => error.diagnostic(),
+            Self::SlotMissed { name, slot, reason } => text!["{name:?} has missed {slot}"].because(reason.diagnostic()),
             Self::AlreadyRan { name, run } if run.has_failed() => {
-                text!["{name:?} is skipped, because its run of this period has failed"]
+                text!["{name:?} is skipped, because its run of this slot has failed"]
                     .detail(text!["it {run}"])
                     .help(text!["if the job is safe to repeat, allow that", set_by("LeaseRequest::retry_failed")])
             }
@@ -208,6 +216,7 @@ impl AcquireError {
             Self::Held { .. }
                 | Self::InLockDelay { .. }
                 | Self::AlreadyRan { .. }
+                | Self::SlotMissed { .. }
                 | Self::TimedOut { .. }
                 | Self::Unavailable { .. }
                 | Self::Unknown { .. }

@@ -7,6 +7,7 @@
 
 mod access;
 mod init;
+mod job;
 mod lease;
 mod members;
 mod permit_totals;
@@ -21,6 +22,7 @@ pub(crate) use self::retryable::never_retryable;
 pub use self::{
     access::{AccessError, WriteLost},
     init::InitError,
+    job::ScheduleError,
     lease::{AcquireError, ReadError, ReleaseError, RenewError, RevokeError},
     members::MemberError,
     recover::RecoverError,

@@ -13,7 +13,7 @@ use crate::{
         Change, ChangeKind, ClusterHealth, LeaveReason, MemberReport, MemberStatus, PastEvent, PastEventKind,
         Slowdown, StatusReport,
     },
-    state_machine::{EndReason, ExpiryCause, HolderInfo, NameReport, RunInfo, WaiterInfo},
+    state_machine::{EndReason, ExpiryCause, HolderInfo, NameReport, RunInfo, Slot, WaiterInfo},
     types::{Mode, Name, SetInfo, SettingNames, floor_ms},
 };
 
@@ -171,7 +171,12 @@ fn mode(mode: Mode) -> (&'static str, Value) {
     }
 }
 
-/// A run of a job that runs once per period.
+/// The start of a slot, or null.
+pub(super) fn slot(slot: Option<Slot>) -> Value {
+    slot.map(|slot| time(slot.start())).into()
+}
+
+/// A run of a scheduled job.
 #[must_use]
 pub fn run(run: &RunInfo) -> Value {
     json!({
@@ -184,6 +189,7 @@ pub fn run(run: &RunInfo) -> Value {
         "failed": run.has_failed(),
         "period_ms": milliseconds(run.period),
         "next": time(run.next),
+        "slot": slot(run.slot),
     })
 }
 

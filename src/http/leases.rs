@@ -57,7 +57,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
-use serde::Deserialize;
+use serde::{Deserialize, de::IgnoredAny};
 use serde_json::json;
 
 use super::{
@@ -72,11 +72,14 @@ use super::{
 };
 use crate::{
     admission::{Class, Tenant},
-    error::diagnostics::other_total,
+    error::{AcquireError, ScheduleError, diagnostics::other_total},
     expiry::holder::RENEWALS_PER_TTL,
-    lease::{CommandQueue, Requester},
+    lease::{CommandQueue, EarlyRequest, Requester},
     rpc::{Call, QueueStatus, RenewRejection, RenewResult, RequestError},
-    state_machine::{Acquire, CommandError, FinalState, HolderInfo, LockDelayInfo, Outcome, Owner},
+    runtime,
+    state_machine::{
+        Acquire, CommandError, FinalState, HolderInfo, LockDelayInfo, Outcome, Owner, Slot, SlotRequest,
+    },
     transport::{HttpSocket, open_files},
     types::{
         AgentName, LeaseId, Mode, Moment, Name, NameSet, Role, limits::REQUEST_TIMEOUT_MAX, look_alike, text,
@@ -115,18 +118,17 @@ pub(super) struct AcquireBody {
     permits: Option<WholeNumber>,
     #[serde(default, deserialize_with = "default_if_null")]
     lock_delay_ms: WholeNumber,
-    /// For a job that runs once per period.
-    #[serde(default, deserialize_with = "default_if_null")]
-    once_per_ms: WholeNumber,
+    /// The schedule of a job.
+    cron: Option<String>,
+    timezone: Option<String>,
     #[serde(default, deserialize_with = "default_if_null")]
     retry_failed: bool,
-    #[serde(default, deserialize_with = "default_if_null")]
-    accept_repeats: bool,
     /// The lease id of the job's last attempt, which the caller has never seen as held.
     unused_lease_id: Option<String>,
-    /// The time since the job's tick.
-    #[serde(default, deserialize_with = "default_if_null")]
-    late_ms: WholeNumber,
+    /// These are refused, with the fields to write instead.
+    once_per_ms: Option<IgnoredAny>,
+    accept_repeats: Option<IgnoredAny>,
+    late_ms: Option<IgnoredAny>,
     /// A log index that was applied before the caller chose the lease id.
     seen: Option<WholeNumber>,
 }
@@ -157,6 +159,22 @@ impl AcquireBody {
         Ok((set.first().clone(), set.unless_plain()))
     }
 
+    /// The slot of a scheduled job, by this agent's clock.
+    fn slot(&self, mode: Mode) -> Result<Option<Slot>, Problem> {
+        if self.once_per_ms.is_some() || self.accept_repeats.is_some() || self.late_ms.is_some() {
+            return Err(Problem::invalid(
+                r#"`once_per_ms`, `accept_repeats` and `late_ms` are not supported; send the job's schedule instead, as in `"cron": "0 2 * * *", "timezone": "Europe/Berlin"`"#,
+            ));
+        }
+        match &self.cron {
+            Some(_) if mode != Mode::Exclusive => Err(Problem::invalid(ScheduleError::Mode { mode })),
+            Some(expression) => due_slot(expression, self.timezone.as_deref()).map(Some),
+            None if self.timezone.is_some() => Err(Problem::invalid("`timezone` needs `cron`")),
+            None if self.retry_failed => Err(Problem::invalid("`retry_failed` needs `cron`")),
+            None => Ok(None),
+        }
+    }
+
     pub(super) fn mode(&self) -> Result<Mode, Problem> {
         match (&self.mode, self.permits) {
             (ModeName::Exclusive, None) => Ok(Mode::Exclusive),
@@ -169,6 +187,22 @@ impl AcquireBody {
             )),
         }
     }
+}
+
+#[cfg(feature = "cron")]
+fn due_slot(expression: &str, zone: Option<&str>) -> Result<Slot, Problem> {
+    let slot = crate::lease::Schedule::new(expression, zone).and_then(|schedule| schedule.due_slot());
+    slot.map_err(|error| {
+        let field = if matches!(error, ScheduleError::Zone { .. }) { "timezone" } else { "cron" };
+        invalid_field(field)(error)
+    })
+}
+
+#[cfg(not(feature = "cron"))]
+fn due_slot(_expression: &str, _zone: Option<&str>) -> Result<Slot, Problem> {
+    Err(Problem::refused(
+        "this agent was built without schedules; enable the feature `cron` of the crate leasehold",
+    ))
 }
 
 #[derive(Deserialize, Default)]
@@ -193,9 +227,8 @@ pub(super) struct RenewBody {
 #[serde(deny_unknown_fields)]
 pub(super) struct ReleaseBody {
     lease_id: String,
-    /// The result of a job that runs once per period.
-    #[serde(default, deserialize_with = "default_if_null")]
-    exit_code: SignedNumber,
+    /// The result of a scheduled job. Without one it has failed, because a waiter that gives up may not have seen its grant.
+    exit_code: Option<SignedNumber>,
     /// As in a renewal.
     #[serde(default, rename = "agent")]
     _agent: Option<String>,
@@ -207,7 +240,6 @@ fn refusal(error: &CommandError) -> Problem {
         CommandError::Metadata { .. } => "metadata",
         CommandError::Permits { .. } => "permits",
         CommandError::LockDelay { .. } => "lock_delay_ms",
-        CommandError::Period { .. } => "once_per_ms",
         _ => return Problem::refused(error),
     };
     Problem::refused(format!("`{field}` is not valid: {error}"))
@@ -250,10 +282,10 @@ pub(super) async fn acquire(
     let id = parse_lease_id(&body.lease_id)?;
     let (name, set) = body.requested_names()?;
     let mode = body.mode()?;
+    let slot = body.slot(mode)?;
     match &set {
         Some(set) => {
-            set.check_options(mode, body.lock_delay_ms.0 > 0, body.once_per_ms.0 > 0)
-                .map_err(Problem::invalid)?;
+            set.check_options(mode, body.lock_delay_ms.0 > 0, slot.is_some()).map_err(Problem::invalid)?;
             set.members().iter().for_each(|member| look_alike::log_warning(member.name.as_str()));
         }
         None => look_alike::log_warning(name.as_str()),
@@ -277,18 +309,22 @@ pub(super) async fn acquire(
         seen,
         mode,
         lock_delay_ms: body.lock_delay_ms.0,
-        period_ms: body.once_per_ms.0,
+        period_ms: slot.map_or(0, |slot| slot.period_ms()),
         retry_failed: body.retry_failed,
-        late_ms: body.late_ms.0,
-        needs_durable_voters: body.once_per_ms.0 > 0 && !body.accept_repeats,
+        late_ms: 0,
+        needs_durable_voters: false,
+        slot: slot.map(|slot| Box::new(SlotRequest { slot, needs_earlier_run: false })),
         unused_lease_id: body.unused_lease_id.as_deref().map(parse_unused_lease_id).transpose()?,
         watchdog: Some(false),
     });
-    if body.retry_failed && body.once_per_ms.0 == 0 {
-        return Err(Problem::invalid("`retry_failed` needs `once_per_ms`"));
-    }
     caller.check(call.request())?;
-    shared.request_lease(&queue, &name, mode, &call).await?;
+    while let Some(early) = shared.request_lease(&queue, &name, mode, slot, &call).await? {
+        if node.clock().now().since(arrived) + early.pause() > wait.max(LEADER_TIMEOUT) {
+            // A copy of the request may still be granted.
+            return Err(Problem::unknown(early.describe()));
+        }
+        runtime::sleep(early.pause()).await;
+    }
     // Thousands of requests can wait, and each may have many names.
     drop((body, call));
 
@@ -332,20 +368,21 @@ pub(super) async fn release(State(shared): State<Arc<Shared>>, body: Body) -> Re
     let lease_id = parse_lease_id(&body.lease_id)?;
     let queue = shared.agent.present_node(LEADER_TIMEOUT).await?;
     let _work = shared.admit_work(Class::Ending, 1).await?;
-    let call = Call::release(lease_id, Some(body.exit_code.0));
+    let call = Call::release(lease_id, body.exit_code.map(|code| code.0));
     call.reply(queue.ask(call.request(), LEADER_TIMEOUT).await.result?)?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 impl Shared {
-    /// Sends an acquire. Succeeds if the lease id holds its names or waits for them.
+    /// Sends an acquire. Succeeds if the lease id holds its names or waits for them, or else if it is too early for its slot.
     async fn request_lease(
         &self,
         queue: &Arc<CommandQueue>,
         name: &Name,
         mode: Mode,
+        slot: Option<Slot>,
         call: &Call<Outcome>,
-    ) -> Result<(), Problem> {
+    ) -> Result<Option<EarlyRequest>, Problem> {
         let tenant = call
             .request()
             .claimed_name()
@@ -355,7 +392,13 @@ impl Shared {
         let answer = queue.ask(call.request(), LEADER_TIMEOUT).await;
         let problem = match answer.result.and_then(|response| call.reply(response)) {
             Ok(Outcome::Granted { .. } | Outcome::GrantedAny { .. } | Outcome::Queued { .. }) => {
-                return Ok(());
+                return Ok(None);
+            }
+            Ok(Outcome::SlotNotBegun { leader_unix_ms }) if let Some(slot) = slot => {
+                return Ok(Some(EarlyRequest { slot, leader_unix_ms }));
+            }
+            Ok(Outcome::SlotMissed(reason)) if let Some(slot) = slot => {
+                Problem::missed(AcquireError::SlotMissed { name: name.clone(), slot, reason })
             }
             Ok(Outcome::Held(holder)) => held_by(name, mode, &holder),
             Ok(Outcome::SetHeld { name, holder }) => held_by(&name, mode, &holder),
@@ -368,6 +411,7 @@ impl Shared {
             }
             Ok(Outcome::Refused(error)) => refusal(&error),
             Ok(other) => Problem::unknown(format!("unexpected outcome: {other:?}")),
+            Err(failure) if slot.is_some() => failure.of_job().into(),
             Err(failure) => failure.into(),
         };
         // An earlier copy may have been granted.
@@ -415,6 +459,7 @@ impl RenewedLease {
                 "set": json::set(holder.set.as_ref()),
                 "agent": holder.agent.as_str(),
                 "token": holder.token.to_string(),
+                "slot": json::slot(holder.slot),
                 "ttl_ms": json::milliseconds(holder.ttl),
                 "valid_for_ms": shorten(holder.ttl),
                 "waited_ms": shorten(renewed_at.since(arrived)),

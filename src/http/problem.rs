@@ -36,6 +36,7 @@ enum ProblemKind {
     MethodNotAllowed,
     Held,
     AlreadyRan,
+    Missed,
     Ended,
     TooLarge,
     Refused,
@@ -59,7 +60,8 @@ impl ProblemKind {
                 ("invalid", StatusCode::METHOD_NOT_ALLOWED, "The path has another method")
             }
             Self::Held => ("held", StatusCode::CONFLICT, "The name is not free"),
-            Self::AlreadyRan => ("already-ran", StatusCode::CONFLICT, "The job has run in this period"),
+            Self::AlreadyRan => ("already-ran", StatusCode::CONFLICT, "The job has run in this slot"),
+            Self::Missed => ("missed", StatusCode::CONFLICT, "The job has missed its slot"),
             Self::Ended => ("ended", StatusCode::GONE, "The lease has ended"),
             Self::TooLarge => ("too-large", StatusCode::PAYLOAD_TOO_LARGE, "The request is too large"),
             Self::Refused => ("refused", StatusCode::UNPROCESSABLE_ENTITY, "The cluster refused the request"),
@@ -144,6 +146,10 @@ impl Problem {
         Self { extensions: vec![("last_run", run)], ..Self::new(ProblemKind::AlreadyRan, detail) }
     }
 
+    pub(super) fn missed(detail: impl ToString) -> Self {
+        Self::new(ProblemKind::Missed, detail)
+    }
+
     pub(super) fn ended(detail: impl ToString) -> Self {
         Self::new(ProblemKind::Ended, detail)
     }
@@ -184,10 +190,7 @@ impl Problem {
 
 impl From<RequestError> for Problem {
     fn from(error: RequestError) -> Self {
-        // The settings of agents are flags, but this one is a field of the request.
-        let text =
-            error.to_string().replace("LeaseRequest::accept_repeats", "`accept_repeats` in the request");
-        let detail = SettingNames::Flags.translate(&text);
+        let detail = SettingNames::Flags.translate(&error.to_string());
         match error {
             RequestError::NotLeader { .. } | RequestError::Unavailable(_) => Self::unavailable(detail),
             RequestError::Refused(_) => Self::refused(detail),
@@ -250,6 +253,7 @@ mod tests {
             Kind::NotFound,
             Kind::Held,
             Kind::AlreadyRan,
+            Kind::Missed,
             Kind::Ended,
             Kind::TooLarge,
             Kind::Refused,

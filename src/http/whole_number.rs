@@ -22,7 +22,6 @@ impl<'de> Deserialize<'de> for WholeNumber {
 }
 
 /// An integer in a body that may be negative.
-#[derive(Default)]
 pub(super) struct SignedNumber(pub(super) i32);
 
 impl<'de> Deserialize<'de> for SignedNumber {

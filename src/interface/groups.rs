@@ -2,10 +2,14 @@
 
 /// Asking for a lease, and reports on who holds one.
 pub mod leases {
+    #[cfg(feature = "cron")]
+    #[doc(hidden)]
+    pub use crate::lease::Schedule;
     pub use crate::{
         lease::{LeaseRequest, Released, Transferred, Waiters},
         state_machine::{
-            HolderInfo, LockDelayInfo, NameReport, NewHolder, Revocation, RunInfo, TransferTo, WaiterInfo,
+            HolderInfo, LockDelayInfo, NameReport, NewHolder, Revocation, RunInfo, Slot, TransferTo,
+            WaiterInfo,
         },
         types::{LeaseId, Mode, Name, SetInfo, look_alike},
     };
@@ -97,11 +101,12 @@ pub mod errors {
         config::{ConfigError, ConfigFault, TlsError, TlsFault, TtlError},
         error::{
             AccessError, AcquireError, ConnectError, InitError, MemberError, ReadError, RecoverError,
-            ReleaseError, RenewError, RevokeError, StartError, StoreError, WriteLost,
+            ReleaseError, RenewError, RevokeError, ScheduleError, StartError, StoreError, WriteLost,
         },
         expiry::holder::{LeaseLost, LossReason},
         lease::{FenceError, ShardError, TransferError},
         rpc::{Cause, Detail},
+        state_machine::MissReason,
         storage::StorageError,
         transport::BindError,
         types::{DriftError, IdError, NameError, RoleError, SetError},

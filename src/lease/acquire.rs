@@ -27,8 +27,9 @@ use bytes::Bytes;
 pub(crate) use self::context::LeaseContext;
 use super::{
     Lease, Waiters,
-    acquisition::{Acquisition, HolderOptions, JobOptions, OnWait, RequestOptions},
+    acquisition::{Acquisition, HolderOptions, OnWait, RequestOptions},
     cancel_on_drop::OpenCancels,
+    job::JobOptions,
     renewer::RenewalPolicy,
     requested_names::RequestedNames,
     state::watchdog_timer,
@@ -36,10 +37,10 @@ use super::{
 };
 use crate::{
     config::TtlError,
-    error::AcquireError,
+    error::{AcquireError, ScheduleError},
     types::{
         AgentName, Mode, Name, NameError, NameSet, ceil_ms, floor_ms,
-        limits::{LOCK_DELAY_MAX, METADATA_BYTES_MAX, PERIOD_MAX, TTL_MAX},
+        limits::{LOCK_DELAY_MAX, METADATA_BYTES_MAX, TTL_MAX},
         look_alike, text,
     },
 };
@@ -64,10 +65,9 @@ const USE_ACCESS: &str = "give the RaftLease to Access::read_write as WriteLease
 /// | [`yield_to`](Self::yield_to) | nobody | the waiters that recall the lease |
 /// | [`mode`](Self::mode) | exclusive | whether other leases on the name can exist at the same time |
 /// | [`lock_delay`](Self::lock_delay) | none | how long nobody gets the name after an expiry |
-/// | [`once_per`](Self::once_per) | any time | runs a job once per period, on one of many hosts |
-/// | [`retry_failed`](Self::retry_failed) | no | repeats a failed run in the same period |
-/// | [`accept_repeats`](Self::accept_repeats) | no | lets a cluster in memory run the job, which a restart can repeat |
-/// | [`late_by`](Self::late_by) | zero | how long ago a job was due |
+/// | `cron` | any time | runs each slot of a schedule at most once, on one of many hosts (feature `cron`) |
+/// | `timezone` | UTC | the zone of that schedule |
+/// | [`retry_failed`](Self::retry_failed) | no | repeats a failed run in the same slot |
 /// | [`on_wait`](Self::on_wait) | none | a callback for the position in the queue |
 /// | [`subtree`](Self::subtree) | none | adds all names below a root to the lease |
 /// | [`program`](Self::program) | the agent or client | the deadlock group, whose leases may wait for this request |
@@ -88,11 +88,8 @@ pub struct LeaseRequest {
     yield_to: Option<Waiters>,
     mode: Mode,
     lock_delay: Duration,
-    period: Option<Duration>,
-    retry_failed: bool,
-    accepts_repeats: bool,
-    late_by: Duration,
-    on_wait: Option<OnWait>,
+    pub(super) job: JobOptions,
+    pub(super) on_wait: Option<OnWait>,
 }
 
 impl LeaseRequest {
@@ -112,10 +109,7 @@ impl LeaseRequest {
             yield_to: None,
             mode: Mode::Exclusive,
             lock_delay: Duration::ZERO,
-            period: None,
-            retry_failed: false,
-            accepts_repeats: false,
-            late_by: Duration::ZERO,
+            job: JobOptions::default(),
             on_wait: None,
         }
     }
@@ -139,7 +133,7 @@ impl LeaseRequest {
     /// The first attempt and leaving the queue may take 1 s more, so a free name is granted however short the limit is. If the
     /// cluster's answer is still missing then, the error is [`AcquireError::Unknown`] or [`AcquireError::Unavailable`]. So allow
     /// time for an election. But a waiter whose renewals are still answered always gets `TimedOut`, and leaves the queue within
-    /// its ttl. Only a job with [`once_per`](Self::once_per) needs the cluster's answer for that.
+    /// its ttl. Only a scheduled job needs the cluster's answer for that.
     ///
     /// With zero, the call doesn't wait in the queue: [`acquire`](Self::acquire) is the same as
     /// [`try_acquire`](Self::try_acquire), which waits up to 10 s for the cluster's answer.
@@ -295,7 +289,7 @@ impl LeaseRequest {
     /// ```
     ///
     /// Only a waiter in the queue recalls, so `try_acquire` doesn't. The holder needs the permission to read its name. The acquire fails
-    /// with [`AcquireError::Refused`] for a set, and with [`once_per`](Self::once_per).
+    /// with [`AcquireError::Refused`] for a set, and for a scheduled job.
     pub fn yield_to(mut self, waiters: Waiters) -> Self {
         self.yield_to = Some(waiters);
         self
@@ -321,63 +315,6 @@ impl LeaseRequest {
     pub fn lock_delay(mut self, span: Duration) -> Self {
         self.lock_delay = span;
         self.policy.release.expires_if_lost = !span.is_zero();
-        self
-    }
-
-    /// For a job that must run once per period, although many hosts try: the first of them gets the lease and runs the job.
-    /// The acquires of all others fail with [`AcquireError::AlreadyRan`], also after the run. From 1 ms to 366 days, only
-    /// for exclusive leases. All hosts should use the same period.
-    ///
-    /// Call it at each *tick* of the schedule. The moment of the call decides, not the start of the run: a run that an outage
-    /// or a long run has delayed neither repeats its tick nor costs the next one. A tick is due after 90 % of the last run's
-    /// period, so that hosts whose clocks differ don't skip their turn, and at least half a period after that run's tick.
-    /// Only the leader's wall clock counts. The cluster remembers the run for ten periods, also over restarts. That needs
-    /// data directories on most voters. Any other cluster answers [`AcquireError::Refused`], unless the request
-    /// [accepts repeats](Self::accept_repeats).
-    ///
-    /// End the run with [`Lease::release`], or with [`Lease::release_with_exit_code`] if it failed. A run also fails if its
-    /// lease is dropped or lost. A failed run counts for its period, and the error of later calls says that it has failed.
-    ///
-    /// ```no_run
-    /// # use std::time::Duration;
-    /// # async fn example(agent: leasehold::Agent) -> leasehold::Result<()> {
-    /// # async fn send_invoices() -> leasehold::Result<()> { Ok(()) }
-    /// use leasehold::errors::AcquireError;
-    ///
-    /// match agent.lease("invoices").once_per(Duration::from_secs(24 * 60 * 60)).acquire().await {
-    ///     Ok(lease) => {
-    ///         send_invoices().await?; // on an error, the lease is dropped, and the run counts as failed
-    ///         lease.release().await?;
-    ///     }
-    ///     Err(AcquireError::AlreadyRan { run, .. }) if !run.has_failed() => println!("the next run is at {}", run.next),
-    ///     Err(error) => return Err(error.into()),
-    /// }
-    /// # Ok(()) }
-    /// ```
-    pub fn once_per(mut self, period: Duration) -> Self {
-        self.period = Some(period);
-        self
-    }
-
-    /// With [`once_per`](Self::once_per): if the last run has failed, the job can run again in the same period. While it
-    /// runs, other hosts wait for the result.
-    pub fn retry_failed(mut self) -> Self {
-        self.retry_failed = true;
-        self
-    }
-
-    /// With [`once_per`](Self::once_per): the job may run twice in a period if the cluster forgets its runs. That happens
-    /// when most agents restart at once, and have no data directories. A simulated cluster, and one inside a process,
-    /// doesn't need this option.
-    pub fn accept_repeats(mut self) -> Self {
-        self.accepts_repeats = true;
-        self
-    }
-
-    /// With [`once_per`](Self::once_per): the tick of the schedule was this long before the call, for example because
-    /// the program had to connect first. The request then counts for that tick.
-    pub fn late_by(mut self, span: Duration) -> Self {
-        self.late_by = span;
         self
     }
 
@@ -452,6 +389,9 @@ impl LeaseRequest {
     /// # Errors
     /// [`AcquireError`]: each variant says whether a lease may have been granted.
     pub async fn acquire(mut self) -> Result<Lease, AcquireError> {
+        if self.job.is_scheduled() {
+            return Box::pin(self.acquire_job(true)).await;
+        }
         let mut on_wait = self.on_wait.take();
         let acquisition = self.validate(true)?;
         Arc::new(acquisition).run(&mut on_wait).await
@@ -469,6 +409,9 @@ impl LeaseRequest {
     /// # Errors
     /// [`AcquireError::Held`] contains the holder, its token and the time of the grant.
     pub async fn try_acquire(self) -> Result<Lease, AcquireError> {
+        if self.job.is_scheduled() {
+            return Box::pin(self.acquire_job(false)).await;
+        }
         let acquisition = self.validate(false)?;
         Arc::new(acquisition).run(&mut None).await
     }
@@ -480,10 +423,10 @@ impl LeaseRequest {
         let others = set.iter().flat_map(NameSet::members).skip(1);
         others.for_each(|member| look_alike::log_warning(member.name.as_str()));
         if let Some(set) = &set {
-            set.check_options(self.mode, !self.lock_delay.is_zero(), self.period.is_some())?;
+            set.check_options(self.mode, !self.lock_delay.is_zero(), self.job.is_scheduled())?;
         }
         if self.yield_to.is_some() {
-            check_yield(&name, set.as_ref(), self.period, self.is_guard)?;
+            check_yield(&name, set.as_ref(), self.job.is_scheduled(), self.is_guard)?;
         }
         if self.ends_with_process && self.is_guard {
             let cause = text!["a LeaseGuard can't end with its process, because any process can use it"];
@@ -513,10 +456,8 @@ impl LeaseRequest {
         if span > LOCK_DELAY_MAX || !span.is_zero() && self.mode != Mode::Exclusive {
             return Err(AcquireError::InvalidLockDelay { span, mode: self.mode });
         }
-        if let Some(period) = self.period
-            && (period.is_zero() || period > PERIOD_MAX || self.mode != Mode::Exclusive)
-        {
-            return Err(AcquireError::InvalidPeriod { period, mode: self.mode });
+        if self.job.is_scheduled() && self.mode != Mode::Exclusive {
+            return Err(ScheduleError::Mode { mode: self.mode }.into());
         }
 
         // Requests contain whole milliseconds. The delay is rounded up, so that it doesn't end early. The ttl is
@@ -535,13 +476,9 @@ impl LeaseRequest {
                 metadata: self.metadata,
                 mode: self.mode,
                 lock_delay_ms,
+                slot: self.job.slot.map(Box::new),
+                retry_failed: self.job.retry_failed,
                 watchdog: (!self.is_guard).then_some(self.has_watchdog || self.has_external_watchdog),
-            },
-            job: JobOptions {
-                period_ms: self.period.map_or(0, ceil_ms),
-                retry_failed: self.retry_failed,
-                accepts_repeats: self.accepts_repeats,
-                late_by: self.late_by,
             },
             holder: HolderOptions {
                 policy: self.policy,
@@ -559,17 +496,12 @@ impl LeaseRequest {
 }
 
 /// Refuses the requests whose lease could never yield.
-fn check_yield(
-    name: &Name,
-    set: Option<&NameSet>,
-    period: Option<Duration>,
-    is_guard: bool,
-) -> Result<(), AcquireError> {
+fn check_yield(name: &Name, set: Option<&NameSet>, is_job: bool, is_guard: bool) -> Result<(), AcquireError> {
     let cause = if set.is_some_and(|set| !set.is_any()) {
         text!["a lease on a set can't yield, because it can't be transferred to a waiter"]
             .help("take a lease on one name")
-    } else if period.is_some() {
-        text!["a job that runs once per period can't yield, because its waiters wait for its result"]
+    } else if is_job {
+        text!["a scheduled job can't yield, because its waiters wait for its result"]
             .help("let the job run to its end")
     } else if is_guard {
         text!["a LeaseGuard can't yield, because nothing could tell it of a waiter"].help(USE_ACCESS)

@@ -6,10 +6,10 @@
 //! | file in `acquisition/` | step |
 //! | --- | --- |
 //! | `request.rs` | draws the lease id, and has `command_queue.rs` send the request until it is answered |
-//! | `period.rs` | only for a job that runs once per period: rejects an answer that was too slow |
 //! | `outcome.rs` | decides what the answer means |
 //! | `waiting.rs` | waits for the turn if the name is not free, while the renewer keeps the place in the queue alive |
 //! | `grant.rs` | returns the lease, after one renewal unless the grant came quickly; argues why the lease is valid (rule L1) |
+//! | `slot.rs` | only for a scheduled job: waits for a leader whose clock is behind, and ends with the slot |
 //! | `cancellation.rs` | after a failure, cancels the lease id before the caller gets the error |
 //! | `earlier_leases.rs` | only after the start of an only voter: delays a refusal, and asks again |
 //!
@@ -25,8 +25,8 @@ mod earlier_leases;
 mod grant;
 mod options;
 mod outcome;
-mod period;
 mod request;
+mod slot;
 mod waiting;
 
 use std::{
@@ -35,13 +35,9 @@ use std::{
 };
 
 pub(crate) use self::earlier_leases::EarlierLeases;
-pub(super) use self::{
-    options::{HolderOptions, RequestOptions},
-    period::JobOptions,
-};
+pub(super) use self::options::{HolderOptions, RequestOptions};
 use self::{
     outcome::{NextStep, NoGrant},
-    period::TickTolerance,
     request::{AcquireReply, RequestState},
     waiting::QueuePosition,
 };
@@ -70,7 +66,6 @@ pub(super) type OnWait = Arc<std::sync::Mutex<dyn FnMut(u64) + Send>>;
 pub(super) struct Acquisition {
     pub(super) context: Arc<LeaseContext>,
     pub(super) options: RequestOptions,
-    pub(super) job: JobOptions,
     pub(super) holder: HolderOptions,
     /// In whole milliseconds, so that the holder and the leader count the same ttl.
     pub(super) ttl: Duration,
@@ -86,7 +81,7 @@ enum Attempt {
     Granted(Lease),
     /// The lease id is of no use. Another one may succeed, until the wait is over.
     Retry,
-    /// The request was too old for the cluster, or for the tick of a run. An attempt with another lease id takes the place of this one, also
+    /// The request was too old for the cluster, or too early for its slot. An attempt with another lease id takes the place of this one, also
     /// after the wait, until the limit for an answer.
     Repeat,
 }
@@ -129,10 +124,9 @@ impl Acquisition {
 
     async fn make_attempts(self: &Arc<Self>, on_wait: &mut Option<OnWait>) -> Result<Lease, AcquireError> {
         let mut has_retried = false;
-        let mut tick_tolerance = self.job.tick_tolerance();
         loop {
             let attempt = match self.prepare_attempt().await {
-                Ok(()) => self.attempt(on_wait, tick_tolerance.as_mut()).await,
+                Ok(()) => self.attempt(on_wait).await,
                 Err(error) => Err(error),
             };
             match attempt {
@@ -158,12 +152,13 @@ impl Acquisition {
     /// Fails after a stop, and waits for this process's releases if necessary.
     ///
     /// A request that doesn't wait in the queue must not overtake the release of a lease that this process has dropped. Nor
-    /// must the next attempt to run a job that runs once per period: it would find the job running.
+    /// must the next attempt to run a scheduled job: it would find the job running.
     async fn prepare_attempt(&self) -> Result<(), AcquireError> {
         if let Some(reason) = self.context.requester.stop_reason() {
             return Err(self.error_of(RequestError::Stopped(reason.into())));
         }
-        if self.options.wait && !self.job.has_period() {
+        self.check_slot()?;
+        if self.options.wait && !self.is_job() {
             return Ok(());
         }
         self.finish_releases(self.left_of(self.limit.answer).unwrap_or(NO_TIMEOUT))
@@ -172,18 +167,11 @@ impl Acquisition {
     }
 
     /// Tries to acquire the lease with a new lease id.
-    async fn attempt(
-        self: &Arc<Self>,
-        on_wait: &mut Option<OnWait>,
-        tick_tolerance: Option<&mut TickTolerance>,
-    ) -> Result<Attempt, AcquireError> {
+    async fn attempt(self: &Arc<Self>, on_wait: &mut Option<OnWait>) -> Result<Attempt, AcquireError> {
         let Some(AcquireReply { outcome, sent, repeated, mut cancel }) = self.request_lease().await? else {
             runtime::sleep(NOT_YET_PAUSE).await;
             return Ok(Attempt::Retry);
         };
-        if tick_tolerance.is_some_and(|tolerance| tolerance.rejects(&outcome, self.now().since(sent))) {
-            return Ok(Attempt::Repeat);
-        }
 
         let id = cancel.id;
         match outcome::decide(outcome, &self.options) {
@@ -195,6 +183,11 @@ impl Acquisition {
                 // Boxed, as the other steps that most acquires skip. So their futures stay small.
                 Box::pin(self.wait_for_grant(id, QueuePosition { position, on_wait }, sent, repeated, cancel))
                     .await
+            }
+            NextStep::WaitForSlot(early) => {
+                // A late copy of the request could still be granted.
+                drop(cancel);
+                Box::pin(self.wait_for_leader_clock(early)).await
             }
             NextStep::End(reason) => {
                 cancel.disarm();
@@ -270,14 +263,14 @@ impl Acquisition {
         }
     }
 
-    fn stop_error(&self) -> AcquireError {
+    pub(super) fn stop_error(&self) -> AcquireError {
         self.error_of(self.context.requester.stop_error())
     }
 
     /// The caller's error for a request that failed for good.
     fn error_of(&self, failure: RequestError) -> AcquireError {
         let name = self.options.name.clone();
-        match failure {
+        match if self.is_job() { failure.of_job() } else { failure } {
             RequestError::Stopped(detail) if self.requests.has_requested.load(Ordering::Acquire) => {
                 AcquireError::Stopped { detail }
             }

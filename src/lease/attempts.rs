@@ -81,11 +81,11 @@ impl<'a> Attempts<'a> {
         remaining
     }
 
-    /// The request for the next attempt, if it differs from the first: the acquire of a run has become later since.
+    /// The request for the next attempt, if it differs from the first: the acquire of a tick has become later since.
     pub(crate) fn updated(&self, request: &Request) -> Option<Box<Request>> {
         let Request::Acquire(acquire) = request else { return None };
         let elapsed_ms = floor_ms(self.timeout.saturating_sub(self.deadline.last_remaining()));
-        (acquire.period_ms > 0 && elapsed_ms > 0).then(|| {
+        (acquire.has_tick() && elapsed_ms > 0).then(|| {
             let late_ms = acquire.late_ms.saturating_add(elapsed_ms);
             Box::new(Request::Acquire(Acquire { late_ms, ..acquire.clone() }))
         })

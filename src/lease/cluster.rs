@@ -168,7 +168,7 @@ impl ClusterHandle {
     /// time never deadlock, in whatever order they list their names. [`LeaseRequest::program`] explains the order of waiters.
     ///
     /// A set is exclusive or shared, and has at most 1,024 names and subtrees, with 64 KiB together. Permits, a lock delay, a
-    /// transfer and `once_per` are refused. The token of an exclusive set can fence each of its names. To acquire or revoke a
+    /// transfer and `cron` are refused. The token of an exclusive set can fence each of its names. To acquire or revoke a
     /// set, a client needs the permission for all that the set covers: for the subtree "src", that is `src` and `src/*`.
     /// [`SetInfo`](crate::leases::SetInfo) says how reports show a set.
     ///
@@ -199,7 +199,7 @@ impl ClusterHandle {
     /// [`lease_all`](Self::lease_all).
     ///
     /// If no name is free, `acquire` waits in the queues of all names, and `try_acquire` fails. Permits, a lock delay and a
-    /// transfer are possible; subtrees and `once_per` are refused.
+    /// transfer are possible; subtrees and `cron` are refused.
     ///
     /// The cluster doesn't remember which names are done, so this is no job queue. To divide names evenly, use
     /// [`shards`](Self::shards).

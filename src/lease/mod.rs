@@ -12,6 +12,7 @@
 //! | When does a waiter recall a holder? | `yielding.rs` |
 //! | How does a request reach the cluster? | `command_queue.rs`, `requester.rs`, `attempts.rs` |
 //! | Which methods do agents and clients share? | `cluster.rs`, `admin.rs`, `watch.rs` |
+//! | How does a scheduled job get its slot? | `job/` |
 //! | What else can leases be used for? | `singleton.rs`, `election.rs`, `shards/`; `terms.rs` is their loop |
 //! | How does a resource reject old holders? | `fence.rs`, `fenced_object/` |
 
@@ -29,7 +30,9 @@ mod error;
 mod fence;
 #[cfg(feature = "object_store-0_14")]
 mod fenced_object;
+mod grant;
 mod grant_polls;
+mod job;
 mod pending_releases;
 mod recall;
 mod recent_index;
@@ -73,12 +76,16 @@ use chrono::{DateTime, Utc};
 
 #[cfg(feature = "object_store-0_14")]
 pub use self::fenced_object::{FencedObject, ObjectError};
+#[cfg(feature = "cron")]
+pub use self::job::Schedule;
 pub(crate) use self::{
     acquire::LeaseContext,
     acquisition::EarlierLeases,
     answer_times::{AnswerTimes, UsualAnswers},
     attempts::{Attempts, SHORT_ATTEMPT, Waited},
     command_queue::CommandQueue,
+    grant::Grant,
+    job::EarlyRequest,
     renewer::Renewer,
     requester::{Answer, Requester},
     single_call::{call_once, repeat_init, slow_link_allowance, try_ask_once, try_call_once},
@@ -99,6 +106,7 @@ pub use self::{
 };
 use self::{
     command_queue::{Command, Reply},
+    grant::GrantedNames,
     pending_releases::PendingRelease,
     release_rule::{Release, ReleasePolicy, Standing, Trigger},
     renewer::RenewalPolicy,
@@ -162,38 +170,9 @@ pub struct Lease {
     is_asked_back: AtomicBool,
     /// Whether `state` has a [`Yielding`](yielding::Yielding). So other leases take no lock to find that out.
     may_yield: bool,
-}
-
-/// The identity of a granted lease.
-#[derive(Clone)]
-pub(crate) struct Grant {
-    names: GrantedNames,
-    pub(crate) id: LeaseId,
-    pub(crate) token: Token,
-}
-
-/// Takes no more memory than a name.
-#[derive(Clone)]
-enum GrantedNames {
-    One(Name),
-    Set(NameSet),
-}
-
-impl Grant {
-    /// With a set, its first name.
-    fn name(&self) -> &Name {
-        match &self.names {
-            GrantedNames::One(name) => name,
-            GrantedNames::Set(set) => set.first(),
-        }
-    }
-
-    fn set(&self) -> Option<&NameSet> {
-        match &self.names {
-            GrantedNames::One(_) => None,
-            GrantedNames::Set(set) => Some(set),
-        }
-    }
+    /// The start of a job's slot. Boxed because it is rare.
+    #[cfg(feature = "cron")]
+    slot: Option<Box<jiff::ZonedDateTime>>,
 }
 
 /// The result of a release.
@@ -235,6 +214,8 @@ impl Lease {
             has_grace_period,
             is_asked_back,
             may_yield,
+            #[cfg(feature = "cron")]
+            slot: None,
         })
     }
 
@@ -396,9 +377,9 @@ impl Lease {
         self.release_boxed().await
     }
 
-    /// The same as [`release`](Self::release), with the result of a job that runs once per period
-    /// ([`LeaseRequest::once_per`]). 0 means success, as for `release`. A [shard](crate::shards::Shard) has failed with any other
-    /// code, except that `i32::MIN` counts as dropping it. For other leases, the exit code has no effect.
+    /// The same as [`release`](Self::release), with the result of a scheduled job. 0 means success, as for `release`. A
+    /// [shard](crate::shards::Shard) has failed with any other code, except that `i32::MIN` counts as dropping it. For other
+    /// leases, the exit code has no effect.
     ///
     /// # Errors
     /// See [`release`](Self::release).

@@ -49,6 +49,8 @@ impl LeaseRequest {
     /// | the agent or client stops | the stop recalls the lease, and waits for the work |
     /// | the cluster refuses the request for good | the loop logs that and ends, and so does [`wait`](crate::ClusterHandle::wait) |
     ///
+    /// With `cron`, the work runs once in each slot of the schedule instead, and should return when it is done.
+    ///
     /// Except after a yield, each wait for the work takes at most the [grace period](Self::grace_period), here 10 s by default. Then the
     /// future is dropped, and the lease is [left to expire](Lease::leave_to_expire). After a loss, work with a
     /// [watchdog](Self::watchdog) is never dropped: it must end before the kill.
@@ -89,6 +91,8 @@ impl LeaseRequest {
     /// Checks the options without a request, and returns the first name. Only for the loops of this project.
     #[doc(hidden)]
     pub fn check(&self) -> Result<Name, AcquireError> {
+        #[cfg(feature = "cron")]
+        self.job.check()?;
         Ok(self.clone().validate(true)?.options.name.clone())
     }
 }

@@ -7,6 +7,8 @@
 
 use std::{mem::DropGuard, pin::pin, sync::Arc, time::Duration};
 
+#[cfg(feature = "cron")]
+use super::job::SlotLoop;
 use super::{Lease, LeaseRequest, WorkResult};
 use crate::{
     error::AcquireError,
@@ -45,6 +47,9 @@ pub struct Terms {
     pause: Duration,
     /// The pause after the last failure. Zero if the work has succeeded or lasted since.
     backoff: Duration,
+    /// For a scheduled job, from its first request on. It decides instead of `pause`.
+    #[cfg(feature = "cron")]
+    slots: Option<SlotLoop>,
 }
 
 impl Terms {
@@ -54,6 +59,12 @@ impl Terms {
     /// [`AcquireError`] if the request fails for good.
     pub fn next<'a>(&'a mut self, request: &'a LeaseRequest) -> BoxFuture<'a, Result<Lease, AcquireError>> {
         Box::pin(async move {
+            #[cfg(feature = "cron")]
+            if let Some(lease) = self.next_slot(request).await? {
+                self.term = Some(Stopwatch::start());
+                return Ok(lease);
+            }
+
             loop {
                 // A stop ends the pause. The acquire then fails.
                 if !self.pause.is_zero() {
@@ -78,6 +89,18 @@ impl Terms {
         })
     }
 
+    /// `None` if the request has no schedule.
+    #[cfg(feature = "cron")]
+    async fn next_slot(&mut self, request: &LeaseRequest) -> Result<Option<Lease>, AcquireError> {
+        if self.slots.is_none() {
+            self.slots = SlotLoop::begin(request).await?;
+        }
+        match &mut self.slots {
+            Some(slots) => slots.next(request).await.map(Some),
+            None => Ok(None),
+        }
+    }
+
     /// Notes the end of a term. Returns the pause before the next request.
     pub fn end(&mut self, end: TermEnd) -> Duration {
         let lasted = self.term.take().map_or(Duration::ZERO, |term| term.elapsed());
@@ -93,6 +116,11 @@ impl Terms {
                 self.backoff
             }
         };
+
+        #[cfg(feature = "cron")]
+        if let Some(slots) = &mut self.slots {
+            slots.end_run(end, self.pause);
+        }
         self.pause
     }
 }

@@ -210,7 +210,7 @@ impl StoppedMember {
             last_membership: StoredMembership::new(Some(last), membership),
         };
         journal.save_version(self.table.version()).await?;
-        let table = self.table.recovered(index, tokens_above);
+        let table = self.table.recovered(index, tokens_above, crate::runtime::clock::wall_unix_ms());
         table.check_invariants().map_err(|error| unreadable("the table", error))?;
         let leader_id = openraft::impls::leader_id_std::LeaderId { term, voted_for: node };
         let vote = Vote { leader_id, committed: false };
@@ -248,7 +248,7 @@ mod tests {
     }
 
     fn found() -> Command {
-        Command::Bootstrap { tokens_above: Token::new(10) }
+        Command::Bootstrap { tokens_above: Token::new(10), has_no_predecessor: false }
     }
 
     fn acquire(name: &str) -> Command {

@@ -122,7 +122,7 @@ mod tests {
     /// A table after these acquires.
     fn table_with(acquires: &[Acquire]) -> LeaseTable {
         let mut table = LeaseTable::new();
-        let bootstrap = Command::Bootstrap { tokens_above: Token::new(0) };
+        let bootstrap = Command::Bootstrap { tokens_above: Token::new(0), has_no_predecessor: false };
         let commands = std::iter::once(bootstrap).chain(acquires.iter().cloned().map(Command::Acquire));
         for (index, command) in (1..).zip(commands) {
             table.apply(index, 1, &Entry { wall_unix_ms: 0, command }, &mut Vec::new());

@@ -465,7 +465,12 @@ mod tests {
             |id| Command::Acquire(Acquire { set: set.clone(), ..Acquire::sample("gpu/0", id, "agent") });
         let mut table = LeaseTable::new();
         table.raise_version(BATCHES_VERSION);
-        table.apply(1, 1, &entry(Command::Bootstrap { tokens_above: Token::new(0) }), &mut Vec::new());
+        table.apply(
+            1,
+            1,
+            &entry(Command::Bootstrap { tokens_above: Token::new(0), has_no_predecessor: false }),
+            &mut Vec::new(),
+        );
         for id in 2..=102 {
             table.apply(id, 1, &entry(acquire(id.into())), &mut Vec::new());
         }

@@ -55,6 +55,9 @@ impl From<&CallError> for RequestError {
     }
 }
 
+/// The beginning of the refusal of a request that an agent, or a member of its cluster, is too old for.
+pub(crate) const NEEDS_FORMAT: &str = "this request needs format version";
+
 impl RequestError {
     /// The cause of a failure that may pass.
     pub(crate) fn cause(&self) -> Cause {
@@ -72,6 +75,15 @@ impl RequestError {
     /// Whether the same request may succeed later.
     pub(crate) fn is_transient(&self) -> bool {
         matches!(self, Self::Unavailable(_) | Self::Unknown(_)) && self.cause() != Cause::UnexpectedResponse
+    }
+
+    /// The same failure, for the request of a scheduled job. Its process may be the first one of a rollout, so a cluster that is too
+    /// old counts as an outage. The layers below must take that for a refusal, or they would wait without saying why.
+    pub(crate) fn of_job(self) -> Self {
+        match self {
+            Self::Refused(text) if text.starts_with(NEEDS_FORMAT) => Self::Unavailable(text.into()),
+            other => other,
+        }
     }
 
     /// The same failure, if the request was only a read, which has no effect.

@@ -216,11 +216,11 @@ impl BatchedRequest {
         set.is_none() && metadata.len() <= BATCHED_METADATA_BYTES_MAX
     }
 
-    /// `None` if the request can't be in a batch. That of a run can't, because each copy says how late it is.
+    /// `None` if the request can't be in a batch. That of a tick can't, because each copy says how late it is.
     pub(crate) fn new(request: &Request) -> Option<Self> {
         match request {
             Request::Acquire(acquire)
-                if Self::fits(acquire.set.as_ref(), &acquire.metadata) && acquire.period_ms == 0 =>
+                if Self::fits(acquire.set.as_ref(), &acquire.metadata) && !acquire.has_tick() =>
             {
                 Some(Self::Acquire(acquire.clone()))
             }

@@ -56,7 +56,7 @@ pub enum PastEventKind {
         token: Token,
         /// Why the lease ended.
         reason: EndReason,
-        /// The exit code of a job that runs once per period.
+        /// The exit code of a scheduled job.
         exit_code: Option<i32>,
     },
     /// It left the queue without a lease.
@@ -84,7 +84,7 @@ pub enum LeaveReason {
     GaveUp,
     /// It sent no renewals, or its process had ended. [`ExpiryCause`] tells the two apart.
     Expired,
-    /// The job runs once per period, and another host ran it.
+    /// It waited to run a scheduled job, and another host ran that.
     AlreadyRan,
     /// The cluster ran out of tokens.
     OutOfTokens,

@@ -81,7 +81,7 @@ mod switch {
         SnapshotWithoutWaiters,
         /// Snapshots lack the ids of ended leases.
         SnapshotWithoutEndedIds,
-        /// Snapshots lack the last runs of jobs that run once per period.
+        /// Snapshots lack the last runs of scheduled jobs.
         SnapshotWithoutRuns,
         /// A waiter counts its ttl from when it learns of the grant, without a renewal.
         NoConfirmingRenewal,
@@ -129,8 +129,8 @@ mod switch {
         DuplicateNameAccepted,
         /// Leases are granted beyond the memory budget.
         MemoryBudgetIgnored,
-        /// The period of a job begins with its run, however late that is.
-        RunsWithoutTicks,
+        /// A new or recovered cluster grants the slots that began before it.
+        SlotHorizonIgnored,
         /// Agents with discovery form a cluster with those that answer, when they have waited for 5 s.
         FormsAfterTimeout,
         /// Agents with discovery form a cluster although one listed agent is silent.

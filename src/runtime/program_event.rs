@@ -24,6 +24,8 @@ pub(crate) enum ProgramEvent {
     Requested(LeaseId, NodeId),
     /// The cluster has granted it this name. The first check of that lease follows.
     Granted(Name),
+    /// It gets the lease for the slot of a scheduled job that begins at this time.
+    RunBegan { name: Name, id: LeaseId, slot_unix_ms: u64, retry_failed: bool },
     /// It sends a renewal, and needs the true time for [`Renewed`](Self::Renewed).
     Renewing(Arc<OnceLock<Duration>>),
     /// The cluster has confirmed the renewal of a lease or waiter that was sent at this true time.

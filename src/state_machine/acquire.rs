@@ -82,6 +82,10 @@ impl LeaseTable {
         if acquire.seen < horizon {
             return Outcome::TooOld { horizon };
         }
+        // This answer is not final, so it leaves the lease id free for a later copy.
+        if let Some(outcome) = acquire.answer_before_slot(ctx.wall_unix_ms) {
+            return outcome;
+        }
         // This is the first copy of the request; `tombstones.rs` has the proof.
         match self.acquire_first_copy(ctx, acquire, verdict) {
             Ok(outcome) => outcome,
@@ -108,7 +112,7 @@ impl LeaseTable {
         let state = self.tombstones.get(&id).or(expired)?;
         // A retry of an acquire that didn't wait learns who holds the name now.
         let obstacle = if state == FinalState::Refused {
-            self.too_early(ctx.wall_unix_ms, acquire).or_else(|| self.refuse_again(acquire, verdict))
+            self.job_refusal(ctx.wall_unix_ms, acquire).or_else(|| self.refuse_again(acquire, verdict))
         } else {
             None
         };
@@ -147,11 +151,11 @@ impl LeaseTable {
         Some(if is_same_request { outcome } else { Outcome::Refused(CommandError::LeaseIdTaken) })
     }
 
-    /// The answer if the job has run in this period, or runs now.
-    fn too_early(&self, now_unix_ms: u64, acquire: &Acquire) -> Option<Outcome> {
+    /// The answer if the job can't run for this request.
+    fn job_refusal(&self, now_unix_ms: u64, acquire: &Acquire) -> Option<Outcome> {
         let options = self.rare_options(now_unix_ms, acquire);
-        let run = self.run_in_the_way(now_unix_ms, &acquire.name, acquire.lease_id, &options)?;
-        Some(Outcome::AlreadyRan(Box::new(run)))
+        self.run_refusal(now_unix_ms, &acquire.name, acquire.lease_id, &options)
+            .or_else(|| self.first_deployment_refusal(acquire))
     }
 
     fn rare_options(&self, now_unix_ms: u64, acquire: &Acquire) -> RareOptions {
@@ -163,6 +167,7 @@ impl LeaseTable {
             program: acquire.program.clone(),
             is_any: acquire.set.as_ref().is_some_and(NameSet::is_any),
             watchdog: acquire.watchdog,
+            slot: acquire.slot.as_ref().map(|request| request.slot),
         }
     }
 
@@ -236,9 +241,11 @@ impl LeaseTable {
     ) -> Result<Outcome, Outcome> {
         let is_run = acquire.period_ms > 0;
         if is_run {
-            self.update_runs(ctx.wall_unix_ms, &acquire.name);
+            if acquire.has_tick() {
+                self.update_runs(ctx.wall_unix_ms, &acquire.name);
+            }
             self.inherit_unused_run(acquire);
-            if let Some(outcome) = self.too_early(ctx.wall_unix_ms, acquire) {
+            if let Some(outcome) = self.job_refusal(ctx.wall_unix_ms, acquire) {
                 return Err(outcome);
             }
         }
@@ -249,6 +256,9 @@ impl LeaseTable {
         });
         if matches!(placement, Placement::Queue { .. }) && !acquire.wait {
             return self.refuse(acquire, verdict);
+        }
+        if acquire.slot.is_some() {
+            self.make_room_for_job(ctx.wall_unix_ms, &name);
         }
         self.check_room(acquire, 1, placement).map_err(Outcome::Refused)?;
 
@@ -328,7 +338,9 @@ fn permanent_error(acquire: &Acquire) -> Option<CommandError> {
     if lock_delay_ms > LOCK_DELAY_MS_MAX || lock_delay_ms > 0 && mode != Mode::Exclusive {
         return Some(CommandError::LockDelay { lock_delay_ms, mode });
     }
-    if period_ms > PERIOD_MS_MAX || period_ms > 0 && mode != Mode::Exclusive {
+    let has_empty_slot =
+        acquire.slot.as_ref().is_some_and(|request| period_ms.min(request.slot.length_ms()) == 0);
+    if has_empty_slot || period_ms > PERIOD_MS_MAX || period_ms > 0 && mode != Mode::Exclusive {
         return Some(CommandError::Period { period_ms, mode });
     }
     let error = acquire.set.as_ref()?.check_options(mode, lock_delay_ms > 0, period_ms > 0).err()?;

@@ -76,7 +76,12 @@ impl LeaseTable {
         let ctx = &mut ApplyContext { index, term, wall_unix_ms: entry.wall_unix_ms, events };
         let (first_event, had_waiting_sets) = (ctx.events.len(), !self.sets.waiters.is_empty());
         let outcome = match &entry.command {
-            Command::Bootstrap { tokens_above } => self.bootstrap(ctx, *tokens_above),
+            Command::Bootstrap { tokens_above, has_no_predecessor } => {
+                if !has_no_predecessor {
+                    self.forget_slots_until(ctx.wall_unix_ms, ctx.wall_unix_ms);
+                }
+                self.bootstrap(ctx, *tokens_above)
+            }
             Command::Acquire(acquire) => self.acquire(ctx, acquire, None),
             Command::JudgedAcquire { acquire, verdict, .. } => self.acquire(ctx, acquire, Some(*verdict)),
             Command::Grant { grants, .. } => self.grant_swept(ctx, grants),

@@ -25,7 +25,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Event, ExpiryCause, SETS_VERSION, SWEEP_VERSION,
+    Event, ExpiryCause, SETS_VERSION, SLOTS_VERSION, SWEEP_VERSION, SlotRequest,
     runs::{EXACT_RUNS_VERSION, TICKS_VERSION},
 };
 #[cfg(feature = "test-support")]
@@ -44,7 +44,7 @@ pub(crate) const DIAGNOSIS_VERSION: u8 = 6;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Entry {
     /// The wall clock of the leader that proposed the entry, in milliseconds since 1970. It is shown to
-    /// people, and decides only when a job can run that runs once per period.
+    /// people, and decides only when a scheduled job can run.
     pub wall_unix_ms: u64,
     pub command: Command,
 }
@@ -56,7 +56,8 @@ impl Entry {
             Command::Acquire(acquire) if acquire.set.is_none() => {
                 let texts = acquire.name.as_str().len() + acquire.owner.agent.as_str().len();
                 let unused_id = if acquire.unused_lease_id.is_some() { 20 } else { 0 };
-                116 + texts + unused_id + acquire.extra_bytes()
+                let slot = if acquire.slot.is_some() { 28 } else { 0 };
+                117 + texts + unused_id + slot + acquire.extra_bytes()
             }
             Command::Release { .. } | Command::Cancel { .. } => 40,
             _ => ENTRY_BYTES_MAX,
@@ -73,7 +74,7 @@ impl Entry {
 impl fmt::Display for Entry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.command {
-            Command::Bootstrap { tokens_above } => write!(f, "bootstrap, tokens above {tokens_above}"),
+            Command::Bootstrap { tokens_above, .. } => write!(f, "bootstrap, tokens above {tokens_above}"),
             Command::Acquire(acquire) | Command::JudgedAcquire { acquire, .. } => {
                 write!(f, "acquire {} as {}", acquire.name, acquire.lease_id)
             }
@@ -102,13 +103,17 @@ pub(crate) enum Command {
     Bootstrap {
         /// All tokens of this cluster are larger than this one.
         tokens_above: Token,
+        /// Whether no earlier cluster can have run the same jobs; see `slots.rs`. The leader [removes](Command::for_version) it
+        /// while a member doesn't know it.
+        #[serde(with = "Since::<SLOTS_VERSION>")]
+        has_no_predecessor: bool,
     },
     /// Asks for a lease, or for a place in the queue.
     Acquire(Acquire),
     /// Ends a lease, or takes a waiter out of its queue. An unknown lease id can't be granted any more.
     Release {
         lease_id: LeaseId,
-        /// The result of a job that runs once per period.
+        /// The result of a scheduled job.
         exit_code: Option<i32>,
     },
     /// The same as `Release`, for an acquire that its caller has given up.
@@ -219,6 +224,9 @@ impl Command {
                     acquire.watchdog = None;
                 }
             }
+            Self::Bootstrap { has_no_predecessor, .. } if version < SLOTS_VERSION => {
+                *has_no_predecessor = false
+            }
             Self::Expire { causes, .. } if version < DIAGNOSIS_VERSION => causes.clear(),
             _ => {}
         }
@@ -250,12 +258,12 @@ pub(crate) struct Acquire {
     /// How long nobody can acquire the name after the lease has expired; 0 for no delay. Only for
     /// exclusive leases, at most [`LOCK_DELAY_MAX`](crate::types::limits::LOCK_DELAY_MAX).
     pub lock_delay_ms: u64,
-    /// For a job that runs once per period, see `runs.rs`: at most [`PERIOD_MAX`](crate::types::limits::PERIOD_MAX), or 0.
+    /// For a job, see `runs.rs`: at most [`PERIOD_MAX`](crate::types::limits::PERIOD_MAX), or 0.
     /// Only for exclusive leases.
     pub period_ms: u64,
-    /// Whether the job runs again in the same period if the last run failed.
+    /// Whether the job runs again in the same slot or period if the last run failed.
     pub retry_failed: bool,
-    /// For a job that runs once per period: the time since the caller's tick. The leader [removes](Command::for_version) it
+    /// For a job without a slot: the time since the caller's tick. The leader [removes](Command::for_version) it
     /// while a member doesn't know it.
     #[serde(with = "Since::<TICKS_VERSION>")]
     pub late_ms: u64,
@@ -267,7 +275,7 @@ pub(crate) struct Acquire {
     /// [removes](Command::for_version) it while a member doesn't know it.
     #[serde(with = "Since::<SETS_VERSION>")]
     pub program: Option<AgentName>,
-    /// For a job that accepts no repeats: the leader refuses it if a restart can make the cluster forget its runs.
+    /// For a job without a slot that accepts no repeats: the leader refuses it if a restart can make the cluster forget its runs.
     #[serde(with = "Since::<EXACT_RUNS_VERSION>")]
     pub needs_durable_voters: bool,
     /// For a job: the lease id of the caller's last attempt, under which it has not run the job; see `runs.rs`. The
@@ -278,12 +286,25 @@ pub(crate) struct Acquire {
     /// while a member doesn't know it.
     #[serde(with = "Since::<DIAGNOSIS_VERSION>")]
     pub watchdog: Option<bool>,
+    /// For a scheduled job, see `slots.rs`. The request is refused while a member doesn't know it ([`Self::version_min`]). Boxed
+    /// because it is rare.
+    #[serde(with = "Since::<SLOTS_VERSION>")]
+    pub slot: Option<Box<SlotRequest>>,
 }
 
 impl Acquire {
     /// The oldest format version in which it keeps its meaning, alone or in a batch.
     pub(crate) fn version_min(&self) -> u8 {
-        if self.set.is_some() { SETS_VERSION } else { OLDEST_FORMAT_VERSION }
+        match (&self.slot, &self.set) {
+            (Some(_), _) => SLOTS_VERSION,
+            (None, Some(_)) => SETS_VERSION,
+            (None, None) => OLDEST_FORMAT_VERSION,
+        }
+    }
+
+    /// Whether it is for a job without a slot. Then each copy says how late it is.
+    pub(crate) fn has_tick(&self) -> bool {
+        self.period_ms > 0 && self.slot.is_none()
     }
 
     /// Its name, or all names and roots of its set.
@@ -341,7 +362,7 @@ impl fmt::Display for TransferTo {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::codec;
+    use crate::{codec, state_machine::Slot};
 
     #[test]
     fn size_of_the_largest_commands_is_within_their_bound() {
@@ -364,6 +385,10 @@ mod tests {
             needs_durable_voters: true,
             unused_lease_id: Some(lease_id),
             watchdog: Some(true),
+            slot: Some(Box::new(SlotRequest {
+                slot: Slot { start_unix_ms: u64::MAX, end_unix_ms: u64::MAX, schedule: u32::MAX },
+                needs_earlier_run: true,
+            })),
         };
         for command in [Command::Acquire(acquire), Command::Release { lease_id, exit_code: Some(i32::MIN) }] {
             let entry = Entry { wall_unix_ms: u64::MAX, command };

@@ -10,6 +10,7 @@
 //! - **Ended lease ids** (rule L7): an id may have ended after the copy's last entry, and the table doesn't
 //!   remember that. So all ids count as forgotten, with `index` as the horizon. Every acquire from before the
 //!   recovery has a smaller `seen` and is refused as too old.
+//! - **Slots** (rule L13) that began before the recovery may have run, so they are not granted.
 //!
 //! All leases of the old cluster must have ended before the new one begins (`src/agent/disaster_recovery.rs`). Rejected: a time
 //! without grants in the new cluster, which would need a clock in the replicated state; ending all leases in this table,
@@ -21,10 +22,11 @@ use crate::types::Token;
 impl LeaseTable {
     /// The table to continue with. `index` has to be larger than every index of the old log, and the table
     /// bootstrapped.
-    pub(crate) fn recovered(mut self, index: u64, tokens_above: Token) -> Self {
+    pub(crate) fn recovered(mut self, index: u64, tokens_above: Token, now_unix_ms: u64) -> Self {
         self.applied = self.applied.max(index);
         self.last_token = self.last_token.max(Some(tokens_above));
         self.origin.has_had_memory = false;
+        self.forget_slots_until(now_unix_ms, now_unix_ms);
         self.tombstones = Tombstones::with_horizon(self.limits.ended_ids, index);
         self.raise_version(self.version);
         self
@@ -67,14 +69,14 @@ mod tests {
     #[test]
     fn recovered_table_keeps_leases_and_continues_above_old_tokens_and_indexes() {
         let mut table = LeaseTable::new();
-        apply(&mut table, 1, Command::Bootstrap { tokens_above: Token::new(10) });
+        apply(&mut table, 1, Command::Bootstrap { tokens_above: Token::new(10), has_no_predecessor: false });
         apply(&mut table, 2, acquire("x", 1, 1));
         apply(&mut table, 3, acquire("x", 2, 1));
         apply(&mut table, 4, acquire("y", 3, 1));
         apply(&mut table, 5, Command::Release { lease_id: id(3), exit_code: None });
         assert_eq!(table.longest_block_ms(), 1_500);
 
-        let mut recovered = table.recovered(1_000, Token::new(500));
+        let mut recovered = table.recovered(1_000, Token::new(500), 5);
         recovered.check_invariants().unwrap();
         let restored = LeaseTable::restore(&recovered.snapshot().to_bytes()).unwrap();
         assert_eq!(restored.snapshot().to_bytes(), recovered.snapshot().to_bytes());
@@ -99,6 +101,6 @@ mod tests {
         );
         recovered.check_invariants().unwrap();
         // Tokens never go back.
-        assert_eq!(recovered.recovered(9_000, Token::new(1)).last_token(), Some(Token::new(502)));
+        assert_eq!(recovered.recovered(9_000, Token::new(1), 5).last_token(), Some(Token::new(502)));
     }
 }

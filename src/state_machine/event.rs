@@ -44,7 +44,7 @@ pub(crate) enum Event {
         token: Token,
         owner: Owner,
         reason: EndReason,
-        /// The result of a job that runs once per period.
+        /// The result of a scheduled job.
         exit_code: Option<i32>,
         set: Option<NameSet>,
         cause: Option<ExpiryCause>,

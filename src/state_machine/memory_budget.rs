@@ -11,7 +11,7 @@
 //! # Only an acquire can be refused
 //!
 //! A waiter counts as much as the lease that it becomes, and a lock delay not more than the lease before it.
-//! A job that runs once per period counts its run from its acquire on. So renewals, releases, expiries, transfers and revocations never need room in the budget. If the budget is
+//! A scheduled job counts its run from its acquire on. So renewals, releases, expiries, transfers and revocations never need room in the budget. If the budget is
 //! set below what is in use, nothing is taken away.
 
 use std::{collections::BTreeMap, sync::Arc};
@@ -23,10 +23,7 @@ use super::{
 };
 use crate::{
     runtime::injected_bug::injected,
-    types::{
-        AgentName, Name, NameSet, NodeId,
-        limits::{MEMORY_BUDGET_DEFAULT, RUN_PERIODS_KEPT},
-    },
+    types::{AgentName, Name, NameSet, NodeId, limits::MEMORY_BUDGET_DEFAULT},
 };
 
 /// The bytes that a lease, a waiter or a lock delay counts, besides its texts and its metadata.
@@ -173,8 +170,7 @@ impl LeaseTable {
 
         Some(format!(
             "the remembered runs of {runs} jobs take most of the cluster's memory, and its memory budget is {} MiB; \
-             raise it with `leasehold memory-budget`, and give jobs fewer names or shorter periods: a run stays \
-             until any job starts {RUN_PERIODS_KEPT} periods later",
+             raise it with `leasehold memory-budget`, and give jobs fewer names: the last run of each job stays",
             self.memory_budget.bytes >> 20
         ))
     }
@@ -250,7 +246,7 @@ mod tests {
             let index = table.applied + 1;
             table.apply(index, 1, &Entry { wall_unix_ms: 0, command }, &mut Vec::new())
         };
-        apply(Command::Bootstrap { tokens_above: Token::new(0) });
+        apply(Command::Bootstrap { tokens_above: Token::new(0), has_no_predecessor: false });
         let mut count = 0_u64;
         for n in 0..10_000 {
             let name = Name::new(format!("orders/{n}")).unwrap();
@@ -280,6 +276,7 @@ mod tests {
                     late_ms: 0,
                     needs_durable_voters: false,
                     unused_lease_id: None,
+                    slot: None,
                     watchdog: None,
                     set: None,
                     program: None,

@@ -21,12 +21,12 @@
 //! | Why is a late duplicate of a request harmless? | `command.rs`, `tombstones.rs` |
 //! | What must always hold? | `invariants.rs` |
 //! | How much memory may leases take? | `memory_budget.rs` |
-//! | When can a job run that runs once per period? | `runs.rs` |
+//! | When can a scheduled job run? | `slots.rs`; `runs.rs` remembers its runs |
 //! | How is the table stored? | `snapshot.rs` |
 //!
 //! # How this module supports the guarantees
 //!
-//! ARCHITECTURE.md defines the rules L1 to L12.
+//! ARCHITECTURE.md defines the rules L1 to L13.
 //!
 //! - **L1, one holder.** A name is covered by one exclusive lease, or by several leases that are compatible with each
 //!   other. A lease makes room for an incompatible one only after its holder has stopped using it: after
@@ -48,6 +48,8 @@
 //!   module enforces is a change of the log's format.
 //! - **L10, every loss is reported.** Each grant causes one [`Event::Ended`]. An agent that missed it,
 //!   because a snapshot replaced its table, still finds the [`FinalState`] of its lease id.
+//! - **L13, a slot runs at most once.** The table remembers the last run of each job, and knows up to when it may have
+//!   forgotten runs (`slots.rs`).
 
 mod acquire;
 mod apply;
@@ -80,6 +82,7 @@ mod runs;
 mod sets;
 #[cfg(feature = "chaos")]
 mod simulated;
+mod slots;
 mod snapshot;
 mod tombstones;
 mod ttl_index;
@@ -113,13 +116,12 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-#[cfg(feature = "chaos")]
-pub(crate) use self::rare_options::RareOptions;
 pub use self::{
     command::TransferTo,
     event::{EndReason, ExpiryCause, Revocation},
     name_report::{HolderInfo, LockDelayInfo, NameReport, RunInfo, WaiterInfo},
     outcome::NewHolder,
+    slots::{MissReason, Slot},
 };
 pub(crate) use self::{
     command::{Acquire, BATCHES_VERSION, Command, DIAGNOSIS_VERSION, Entry, Owner, Verdict},
@@ -132,6 +134,7 @@ pub(crate) use self::{
     queries::{ExpiryTarget, LeaseIdState},
     queue::Waiter,
     sets::{Chains, Demand, SETS_VERSION, SWEEP_VERSION, Sweep},
+    slots::{SLOTS_VERSION, SlotRequest},
     snapshot::TableSnapshot,
 };
 use self::{
@@ -145,6 +148,8 @@ use self::{
     tombstones::Tombstones,
     ttl_index::TtlIndex,
 };
+#[cfg(feature = "chaos")]
+pub(crate) use self::{rare_options::RareOptions, slots::AHEAD_MS_MAX};
 use crate::types::{
     AgentName, LeaseId, Mode, Name, Token,
     block_map::BlockMap,
@@ -179,7 +184,7 @@ pub(crate) struct LeaseTable {
     lock_delays: BTreeMap<LeaseId, Name>,
     /// The ids in `locations` and `lock_delays`.
     by_ttl: TtlIndex,
-    /// The last run of each job that runs once per period.
+    /// The last run of each scheduled job.
     runs: BTreeMap<Name, Run>,
     /// The number of waiters in all queues.
     waiter_count: usize,

@@ -7,7 +7,10 @@ use bytes::Bytes;
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
 
-use super::{DIAGNOSIS_VERSION, LeaseTable, LeaseView, LockDelay, SETS_VERSION, listings::WaiterView};
+use super::{
+    DIAGNOSIS_VERSION, LeaseTable, LeaseView, LockDelay, SETS_VERSION, SLOTS_VERSION, Slot,
+    listings::WaiterView,
+};
 use crate::{
     codec::Since,
     types::{AgentName, Diagnostic, Mode, Name, NodeId, SetInfo, Token, limits::PAGE_MAX},
@@ -63,6 +66,9 @@ pub struct HolderInfo {
     /// `None` if the leader didn't answer. `==` ignores it.
     #[serde(with = "Since::<DIAGNOSIS_VERSION>")]
     pub expires_in: Option<Duration>,
+    /// The slot, if the lease is the run of a scheduled job.
+    #[serde(with = "Since::<SLOTS_VERSION>")]
+    pub slot: Option<Slot>,
 }
 
 /// Two reports on an unchanged lease are equal, although time has passed between them.
@@ -84,12 +90,13 @@ impl PartialEq for HolderInfo {
             waiter_ahead,
             watchdog,
             expires_in: _,
+            slot,
         } = self;
         (agent, node, token, since, ttl)
             == (&other.agent, &other.node, &other.token, &other.since, &other.ttl)
             && (metadata, mode, set, watchdog) == (&other.metadata, &other.mode, &other.set, &other.watchdog)
             && (revoked, waiters, holders) == (&other.revoked, &other.waiters, &other.holders)
-            && (age, waiter_ahead) == (&other.age, &other.waiter_ahead)
+            && (age, waiter_ahead, slot) == (&other.age, &other.waiter_ahead, &other.slot)
     }
 }
 
@@ -112,6 +119,7 @@ impl HolderInfo {
             waiter_ahead: None,
             watchdog: lease.options.watchdog,
             expires_in: None,
+            slot: lease.options.slot,
         }
     }
 }
@@ -220,9 +228,7 @@ impl LockDelayInfo {
     }
 }
 
-/// A run of a job that runs once per period ([`LeaseRequest::once_per`](crate::leases::LeaseRequest::once_per)).
-///
-/// All times are those of the leader's wall clock.
+/// A run of a [scheduled job](crate::operations::run#a-job-on-one-of-many-hosts).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct RunInfo {
@@ -232,7 +238,7 @@ pub struct RunInfo {
     pub node: NodeId,
     /// The fencing token of its lease.
     pub token: Token,
-    /// When the lease was granted.
+    /// When the lease was granted, by the leader's wall clock.
     #[serde(with = "unix_ms")]
     pub started: DateTime<Utc>,
     /// How long the run took. `None` while it runs.
@@ -240,11 +246,14 @@ pub struct RunInfo {
     /// The exit code that the holder reported when it released the lease. `None` while it runs. Also `None` if there was no
     /// such report, for example because the holder died; then the run has failed.
     pub exit_code: Option<i32>,
-    /// The period.
+    /// The length of its slot, or the period that a client of release 0.2.0 has named.
     pub period: Duration,
-    /// When the next run can start: after 90 % of the period. In a refusal, the period of the refused request counts.
+    /// When the next run can start: at the end of its slot.
     #[serde(with = "unix_ms")]
     pub next: DateTime<Utc>,
+    /// Its slot. `None` for the run of a client of release 0.2.0.
+    #[serde(with = "Since::<SLOTS_VERSION>")]
+    pub slot: Option<Slot>,
 }
 
 impl RunInfo {
@@ -269,6 +278,9 @@ impl fmt::Display for RunInfo {
                 write!(f, "failed on {agent} at {started} after {duration:?}, without an exit code")
             }
         }?;
+        if let Some(slot) = &self.slot {
+            return write!(f, ", in {slot}");
+        }
         write!(f, "; the next run can start at {}", self.next.format("%Y-%m-%dT%H:%M:%SZ"))
     }
 }
@@ -289,7 +301,7 @@ pub struct NameReport {
     pub waiters: Vec<WaiterInfo>,
     /// The number of waiters.
     pub waiter_count: u64,
-    /// The present or last run, if the job runs once per period. Old runs are forgotten after ten periods.
+    /// The present or last run, if the name is that of a scheduled job.
     pub last_run: Option<RunInfo>,
 }
 

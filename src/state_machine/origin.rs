@@ -1,8 +1,9 @@
-//! [`Origin`]: the facts about a cluster's past that rule L12 needs after all its agents have restarted.
+//! [`Origin`]: the facts about a cluster's past that rules L12 and L13 need after all its agents have restarted.
 
 use serde::{Deserialize, Serialize};
 
-use super::LeaseTable;
+use super::{LeaseTable, SLOTS_VERSION};
+use crate::codec::Since;
 
 /// The format version from which a table has an origin, and a further `Bootstrap` raises its tokens.
 pub(crate) const ORIGIN_VERSION: u8 = 6;
@@ -15,6 +16,9 @@ pub(crate) struct Origin {
     /// Whether it has had a member in memory that could vote. Only release 0.2.0 reads this, whose replicas must be
     /// equal to ours.
     pub(crate) has_had_memory: bool,
+    /// The table may lack the runs of the slots that began up to this time (`slots.rs`).
+    #[serde(with = "Since::<SLOTS_VERSION>")]
+    pub(crate) slot_horizon_unix_ms: u64,
 }
 
 impl LeaseTable {

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Acquire, HolderInfo, LockDelayInfo, RunInfo, SETS_VERSION};
+use super::{Acquire, HolderInfo, LockDelayInfo, MissReason, RunInfo, SETS_VERSION};
 use crate::types::{
     AgentName, Mode, Name, Token,
-    limits::{EXPIRE_MAX, METADATA_BYTES_MAX, PERMITS_MAX, RUN_PERIODS_KEPT, TTL_MAX},
+    limits::{EXPIRE_MAX, METADATA_BYTES_MAX, PERMITS_MAX, TTL_MAX},
     mistakes,
 };
 
@@ -71,7 +71,7 @@ pub(crate) enum Outcome {
     Refused(CommandError),
     /// `SetMemoryBudget`: the budget has this size, by this command or by an earlier copy of it.
     MemoryBudgetSet,
-    /// `Acquire`: the job has run in this period, or runs now. The lease id can't be used again.
+    /// `Acquire`: the job has run in this slot or period, or runs now. The lease id can't be used again.
     AlreadyRan(Box<RunInfo>),
     /// `Acquire` of any one of several names: the lease id holds this one.
     GrantedAny { name: Name, token: Token },
@@ -79,6 +79,10 @@ pub(crate) enum Outcome {
     SetHeld { name: Name, holder: Box<HolderInfo> },
     /// The same as `InLockDelay` for an acquire with a set.
     SetInLockDelay { name: Name, lock_delay: LockDelayInfo },
+    /// `Acquire`: its slot has not begun by the leader's clock. Nothing changed, and a later copy may be granted.
+    SlotNotBegun { leader_unix_ms: u64 },
+    /// `Acquire`: its slot will never be granted. The lease id can't be used again.
+    SlotMissed(MissReason),
     /// This `Acquire` doesn't wait, and only waiters are in its way. Without a verdict, nothing changed. The leader finds the answer
     /// for the caller (`sets/obstacles.rs`), so this is never sent.
     #[serde(skip)]
@@ -158,7 +162,7 @@ pub(crate) enum CommandError {
     #[error("{}", mistakes::lock_delay(Duration::from_millis(*lock_delay_ms), *mode))]
     LockDelay { lock_delay_ms: u64, mode: Mode },
     #[error(
-        "the cluster's leases, waiters and remembered runs of jobs take {} MiB of memory, and its memory budget is {} MiB; raise it with `leasehold memory-budget`, or use fewer names: a job's run stays for {RUN_PERIODS_KEPT} periods after its release",
+        "the cluster's leases, waiters and remembered runs of jobs take {} MiB of memory, and its memory budget is {} MiB; raise it with `leasehold memory-budget`, or use fewer names: the last run of each job stays after its release",
         .used.div_ceil(1 << 20),
         .budget >> 20
     )]
@@ -168,7 +172,7 @@ pub(crate) enum CommandError {
     #[error("{}", mistakes::period(Duration::from_millis(*period_ms), *mode))]
     Period { period_ms: u64, mode: Mode },
     #[error(
-        "the cluster remembers the last runs of {max} jobs that run once per period, which is the limit; it forgets old ones after {RUN_PERIODS_KEPT} periods, so use fewer names or shorter periods"
+        "the cluster remembers the last runs of {max} scheduled jobs, which is the limit; it forgets a run only when its slot is over, so give jobs fewer names"
     )]
     RunsFull { max: u64 },
     #[error(

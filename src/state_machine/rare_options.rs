@@ -7,7 +7,7 @@ use std::{
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{DIAGNOSIS_VERSION, SETS_VERSION, runs::TICKS_VERSION};
+use super::{DIAGNOSIS_VERSION, SETS_VERSION, SLOTS_VERSION, Slot, runs::TICKS_VERSION};
 use crate::{codec::Since, types::AgentName};
 
 /// See the fields of [`Acquire`](super::Acquire) with the same names.
@@ -26,6 +26,8 @@ pub(crate) struct RareOptions {
     pub is_any: bool,
     #[serde(with = "Since::<DIAGNOSIS_VERSION>")]
     pub watchdog: Option<bool>,
+    #[serde(with = "Since::<SLOTS_VERSION>")]
+    pub slot: Option<Slot>,
 }
 
 impl RareOptions {
@@ -48,6 +50,7 @@ const USUAL: &RareOptions = &RareOptions {
     program: None,
     is_any: false,
     watchdog: Some(false),
+    slot: None,
 };
 
 /// All leases of a cluster can differ from the usual ones in their watchdog, as during an upgrade. So they share these values.

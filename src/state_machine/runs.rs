@@ -1,7 +1,10 @@
-//! Jobs that run once per period, however many agents try.
+//! The runs of jobs, and the rule for ticks.
 //!
-//! Such a run is a lease whose acquire names a period. The lease keeps other agents out while the job runs. When it
+//! A run is a lease whose acquire names a period. The lease keeps other agents out while the job runs. When it
 //! ends, the table remembers the run, and refuses each acquire that comes too early for the next one.
+//!
+//! If the acquire also names a slot, `slots.rs` decides what is too early. The next two sections are for the other acquires:
+//! those in old logs, and those of the clients of release 0.2.0. Never change a result of theirs.
 //!
 //! # Ticks decide, not the starts of runs
 //!
@@ -34,7 +37,7 @@
 //! # Runs that fail
 //!
 //! A run succeeds if its holder releases the lease with exit code 0. Otherwise it has failed, also if its holder died.
-//! An acquire with `retry_failed` may repeat a failed run in the same period. That doesn't start a new period, or the
+//! An acquire with `retry_failed` may repeat a failed run in the same slot or period. That doesn't start a new period, or the
 //! regular run after it would come too early. A cancelled lease was never used, so it is no run.
 //!
 //! # Grants that nobody saw
@@ -50,20 +53,19 @@
 //!
 //! # Memory
 //!
-//! A run counts [`RUN_MEMORY`] from its acquire on, so its end never needs more. The table forgets a run
-//! [`RUN_PERIODS_KEPT`] periods after its end.
+//! A run counts [`RUN_MEMORY`] from its acquire on, so its end never needs more. The table forgets the run of a tick
+//! [`RUN_PERIODS_KEPT`] periods after its end, and that of a slot only when it is full.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Acquire, FinalState, LeaseRecord, LeaseTable, Owner, RunInfo, apply::ApplyContext, name_report::time_of,
-    queue::Ticket, rare_options::RareOptions,
+    Acquire, FinalState, LeaseRecord, LeaseTable, Outcome, Owner, RunInfo, SLOTS_VERSION, Slot,
+    apply::ApplyContext, name_report::time_of, queue::Ticket, rare_options::RareOptions,
 };
 use crate::{
     codec::Since,
-    runtime::injected_bug::injected,
     types::{
         LeaseId, Name, Token,
         limits::{AGENT_NAME_BYTES_MAX, NAME_BYTES_MAX, RUN_PERIODS_KEPT},
@@ -98,6 +100,8 @@ pub(crate) struct Run {
     /// Only if its lease has expired: that lease id, or that of the later attempt which may repeat the run.
     #[serde(with = "Since::<EXACT_RUNS_VERSION>")]
     pub(super) heir: Option<LeaseId>,
+    #[serde(with = "Since::<SLOTS_VERSION>")]
+    pub(super) slot: Option<Slot>,
 }
 
 impl Run {
@@ -116,7 +120,12 @@ impl Run {
         if is_late && !is_regular { end } else { tick_unix_ms }
     }
 
-    fn info(&self) -> RunInfo {
+    /// Whether a request with this lease id and these options may run the same slot or period again.
+    pub(super) fn may_be_repeated(&self, lease_id: LeaseId, options: &RareOptions) -> bool {
+        options.retry_failed && self.exit_code != Some(0) || self.heir == Some(lease_id)
+    }
+
+    pub(super) fn info(&self) -> RunInfo {
         RunInfo {
             agent: self.owner.agent.clone(),
             node: self.owner.node,
@@ -124,8 +133,9 @@ impl Run {
             started: time_of(self.started_unix_ms),
             duration: self.duration_ms.map(Duration::from_millis),
             exit_code: self.exit_code,
-            period: Duration::from_millis(self.period_ms),
-            next: time_of(self.next_unix_ms(self.period_ms)),
+            period: Duration::from_millis(self.slot.map_or(self.period_ms, |slot| slot.length_ms())),
+            next: time_of(self.slot.map_or(self.next_unix_ms(self.period_ms), |slot| slot.end_unix_ms)),
+            slot: self.slot,
         }
     }
 }
@@ -148,11 +158,17 @@ impl LeaseTable {
         lease.map(|lease| self.run_of(name, lease)).or_else(|| self.runs.get(name).cloned())
     }
 
+    /// The latest run, unless a wrong clock has named its slot.
+    pub(super) fn run_that_counts(&self, now_unix_ms: u64, name: &Name) -> Option<Run> {
+        self.latest_run(name).filter(|run| !run.has_slot_far_ahead(now_unix_ms))
+    }
+
     /// The run of a lease that has not ended.
     fn run_of(&self, name: &Name, lease: &LeaseRecord) -> Run {
-        let RareOptions { period_ms, tick_unix_ms, .. } = *lease.options;
+        let RareOptions { period_ms, tick_unix_ms, slot, .. } = *lease.options;
         let time = lease.options.tick_or(lease.granted_at_unix_ms);
         let (period_start_unix_ms, tick_unix_ms) = match self.runs.get(name) {
+            _ if slot.is_some() => (tick_unix_ms, tick_unix_ms),
             // Only a repeated run is not due.
             Some(last) if time < last.next_unix_ms(period_ms) => {
                 (last.period_start_unix_ms, last.tick_unix_ms)
@@ -172,12 +188,15 @@ impl LeaseTable {
             exit_code: None,
             tick_unix_ms,
             heir: None,
+            slot,
         }
     }
 
     /// The tick of an acquire that the leader proposed at this time. 0 if it has none.
     pub(super) fn tick_of(&self, now_unix_ms: u64, acquire: &Acquire) -> u64 {
-        injected!(RunsWithoutTicks => return 0);
+        if let Some(request) = &acquire.slot {
+            return request.slot.start_unix_ms;
+        }
         let has_tick = acquire.period_ms > 0 && self.version() >= TICKS_VERSION;
         if has_tick { now_unix_ms.saturating_sub(acquire.late_ms).max(1) } else { 0 }
     }
@@ -193,27 +212,34 @@ impl LeaseTable {
         }
     }
 
-    /// The run because of which one with this lease id and these options can't start, with the earliest tick for which it can.
-    pub(super) fn run_in_the_way(
+    /// The answer if a run with this lease id and these options can't start.
+    pub(super) fn run_refusal(
         &self,
         now_unix_ms: u64,
         name: &Name,
         lease_id: LeaseId,
         options: &RareOptions,
-    ) -> Option<RunInfo> {
-        let last = if options.period_ms > 0 { self.latest_run(name) } else { None }?;
+    ) -> Option<Outcome> {
+        if options.slot.is_some() {
+            return self.slot_refusal(now_unix_ms, name, lease_id, options);
+        }
+
+        let last = if options.period_ms > 0 { self.run_that_counts(now_unix_ms, name) } else { None }?;
         let next_unix_ms = last.next_unix_ms(options.period_ms);
         let is_due = options.tick_or(now_unix_ms) >= next_unix_ms;
-        let may_repeat = options.retry_failed && last.exit_code != Some(0) || last.heir == Some(lease_id);
-        let can_run = is_due || may_repeat;
-        (!can_run).then(|| RunInfo { next: time_of(next_unix_ms), ..last.info() })
+        let can_run = is_due || last.may_be_repeated(lease_id, options);
+        (!can_run)
+            .then(|| Outcome::AlreadyRan(Box::new(RunInfo { next: time_of(next_unix_ms), ..last.info() })))
     }
 
-    /// Forgets old runs, and corrects those that lie in the future, because a wall clock was wrong. The job `asked` keeps
+    /// Forgets the old runs of ticks, and corrects those that lie in the future, because a wall clock was wrong. The job `asked` keeps
     /// its run: its acquire may be as old.
     pub(super) fn update_runs(&mut self, now_unix_ms: u64, asked: &Name) {
         let count = self.runs.len();
         self.runs.retain(|name, run| {
+            if run.slot.is_some() {
+                return true;
+            }
             run.period_start_unix_ms = run.period_start_unix_ms.min(now_unix_ms);
             run.tick_unix_ms = run.tick_unix_ms.min(now_unix_ms);
             let is_recent =
@@ -262,7 +288,7 @@ impl LeaseTable {
         let Some(state) = self.names.get(name) else { return };
         let can_not_run = |(ticket, waiter): (Ticket, &super::Waiter)| {
             let is_refused = is_selected(&waiter.options)
-                && self.run_in_the_way(ctx.wall_unix_ms, name, waiter.lease_id, &waiter.options).is_some();
+                && self.run_refusal(ctx.wall_unix_ms, name, waiter.lease_id, &waiter.options).is_some();
             is_refused.then_some(ticket)
         };
         let removed: Vec<Ticket> = state.queue.tickets().filter_map(can_not_run).collect();

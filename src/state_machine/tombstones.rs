@@ -264,7 +264,10 @@ mod tests {
             table.apply(table.applied + 1, 1, &Entry { wall_unix_ms: 0, command }, &mut Vec::new())
         };
         let retry = |bits| LeaseId::of_attempt(bits, true);
-        apply(&mut table, Command::Bootstrap { tokens_above: crate::Token::new(0) });
+        apply(
+            &mut table,
+            Command::Bootstrap { tokens_above: crate::Token::new(0), has_no_predecessor: false },
+        );
         table.raise_version(BATCHES_VERSION);
         for lease_id in [1, 2, 3].map(retry).into_iter().chain((4..20).map(id)) {
             apply(&mut table, Command::Cancel { lease_id });

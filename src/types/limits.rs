@@ -20,12 +20,12 @@ pub const SHARDS_MAX: u32 = 16_384;
 pub const TTL_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// The longest lock delay.
 pub const LOCK_DELAY_MAX: Duration = TTL_MAX;
-/// The longest period of a job that runs once per period.
-pub const PERIOD_MAX: Duration = Duration::from_secs(366 * 24 * 60 * 60);
+/// The longest period of a tick (`src/state_machine/runs.rs`).
+pub(crate) const PERIOD_MAX: Duration = Duration::from_secs(366 * 24 * 60 * 60);
 /// The maximum number of jobs whose last run is remembered.
 pub const RUNS_MAX: usize = 10_000;
-/// The last run of a job is forgotten after this number of periods.
-pub const RUN_PERIODS_KEPT: u64 = 10;
+/// The run of a tick is forgotten after this number of periods.
+pub(crate) const RUN_PERIODS_KEPT: u64 = 10;
 /// The maximum length of the reason for a revocation, in bytes of UTF-8.
 pub const REASON_BYTES_MAX: usize = 512;
 

@@ -237,11 +237,11 @@ impl NameSet {
         &self,
         mode: Mode,
         has_lock_delay: bool,
-        has_period: bool,
+        is_job: bool,
     ) -> Result<(), SetError> {
         let (option, reason) = match mode {
-            _ if has_period => (
-                "a period",
+            _ if is_job => (
+                "a schedule",
                 "with several names or a subtree, because the last run is remembered under one name; give the job one name, and acquire the others in it",
             ),
             _ if self.is_any() => return Ok(()),

@@ -314,6 +314,7 @@ impl LocalGrant {
             waiter_ahead: None,
             watchdog: None,
             expires_in: None,
+            slot: None,
         }
     }
 }

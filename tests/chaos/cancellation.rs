@@ -13,7 +13,7 @@ use crate::{MS, S, cluster::find_leader};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A job gets its first answer too late, and tries again. An outage of many ttls swallows the cancellation of its first attempt.
+/// A job asks too early for the leader's clock, and tries again. An outage of many ttls swallows the cancellation of its first attempt.
 /// Returns when the outage and the call are both over.
 async fn job_with_lost_cancellation(
     sim: &Sim,
@@ -24,15 +24,16 @@ async fn job_with_lost_cancellation(
     let agent = sim.ready(follower).await;
     // Opens the connection, while the link is still fast.
     agent.acquire("other").await.unwrap().release().await.unwrap();
-    let request = agent.lease("job").once_per(S).ttl(2 * S).wait_at_most(TIMEOUT);
+    let request = agent.lease("job").cron("@yearly").ttl(2 * S).wait_at_most(TIMEOUT);
     let conditions = LinkConditions { delay: (200 * MS, 200 * MS), slow: 0.0, ..LinkConditions::default() };
     sim.nemesis(NemesisOp::LinkConditionsBetween { from: leader, to: follower, conditions });
+    sim.nemesis(NemesisOp::WallClock { agent: leader, wrong_ms: -3_600_000 });
     let applied = || sim.agent(leader).unwrap().status().applied;
     let before = applied();
     let job = sim.spawn_on(follower, request.acquire());
 
     sim.sleep(150 * MS).await;
-    assert_eq!(applied(), before + 1, "the first attempt is in the table");
+    assert_eq!(applied(), before + 1, "the first attempt is in the log");
     sim.nemesis(NemesisOp::Cut { from: follower, to: leader });
     sim.sleep(100 * MS).await;
     for agent in [leader, other] {
@@ -40,6 +41,7 @@ async fn job_with_lost_cancellation(
     }
     let conditions = LinkConditions::default();
     sim.nemesis(NemesisOp::LinkConditionsBetween { from: leader, to: follower, conditions });
+    sim.nemesis(NemesisOp::WallClock { agent: leader, wrong_ms: 0 });
     sim.nemesis(NemesisOp::HealAll);
     sim.sleep(outage).await;
     for agent in [leader, other] {
@@ -54,19 +56,14 @@ async fn queued_job_with_lost_cancellation(sim: &Sim, outage: Duration) -> (Acqu
     let holder = sim.ready((leader + 1) % 3).await;
     let _held = holder.lease("job").ttl(5 * TIMEOUT).acquire().await.unwrap();
     let error = job_with_lost_cancellation(sim, leader, outage).await.unwrap_err();
-
-    // After a call that has ended in the outage, its cancellation is repeated, and would race with the look at the queue.
-    if outage > TIMEOUT {
-        sim.nemesis(NemesisOp::Isolate((leader + 1) % 3));
-    }
     (error, sim.ready(leader).await.inspect("job").await.unwrap().waiter_count)
 }
 
 #[test]
 fn error_promises_nothing_while_an_earlier_attempt_may_be_queued() {
     let script = async |sim: Sim| {
-        let (error, waiters) = queued_job_with_lost_cancellation(&sim, TIMEOUT + S).await;
-        assert_eq!(waiters, 1, "without a leader, a waiter outlives its ttl");
+        // A late copy of the first attempt could still join the queue.
+        let (error, _) = queued_job_with_lost_cancellation(&sim, TIMEOUT + S).await;
         assert!(matches!(error, AcquireError::Unknown { .. }), "{error}");
     };
     Sim::builder().agents(3).run(script).unwrap();

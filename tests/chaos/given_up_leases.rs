@@ -152,9 +152,8 @@ fn lost_lease_keeps_its_name_while_its_work_may_run() {
 #[test]
 fn run_that_has_lost_its_lease_has_failed_although_it_is_released() {
     let script = async |sim: Sim| {
-        let job = async |agent| {
-            sim.ready(agent).await.lease("job").once_per(100 * OUTAGE).retry_failed().acquire().await
-        };
+        let job =
+            async |agent| sim.ready(agent).await.lease("job").cron("@yearly").retry_failed().acquire().await;
         let run = job(0).await.unwrap();
         begin_outage(&sim);
         run.lost().await;

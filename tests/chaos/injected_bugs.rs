@@ -107,7 +107,7 @@ fn run_with(seed: u64, bug: InjectedBug, is_injected: bool, faults: FaultPlan) -
         batching::renew_in_a_minority(seed, is_injected.then_some(bug));
         return Ok(());
     }
-    if bug == InjectedBug::RunsWithoutTicks {
+    if bug == InjectedBug::SlotHorizonIgnored {
         schedules::run(seed, is_injected.then_some(bug)).unwrap();
         return Ok(());
     }
@@ -256,13 +256,13 @@ fn a_bug_is_found_with_the_first_seed() {
     assert!(find(bug).is_some_and(|(seed, _)| seed == 0), "{bug:?} is not found");
 }
 
-/// Only every third seed runs a job that runs once per period.
+/// Only every third seed runs a scheduled job.
 #[test]
 #[ignore = "takes long without optimisation; .ci/full runs it"]
-fn second_run_of_a_job_in_one_period_is_found() {
+fn second_run_of_a_job_in_one_slot_is_found() {
     let found = (1..SEEDS_MAX).step_by(3).take(30).find(|seed| {
         let failure = run(*seed, InjectedBug::SnapshotWithoutRuns, true).err();
-        failure.is_some_and(|failure| failure.violations.iter().any(|violation| violation.rule == "period"))
+        failure.is_some_and(|failure| failure.violations.iter().any(|violation| violation.rule == "L13"))
     });
     assert!(found.is_some());
 }

@@ -13,7 +13,7 @@
 //! | `redeployment.rs` | clusters without data directories survive restarts |
 //! | `fleet/` | agents that discover each other form a cluster, which grows and shrinks |
 //! | `mixed_releases.rs` | agents are upgraded while the cluster runs, and go back |
-//! | `schedules.rs` | each tick of a schedule runs once, with outages and slow jobs |
+//! | `schedules.rs` | each slot of a schedule runs once, with outages, new clusters and wrong clocks |
 //! | `shards.rs` | each shard has one owner, and the workers get equal shares |
 //! | `loss_before_grant.rs` | a holder is told of its loss before the next grant |
 //! | `cancellation.rs` | an error promises that nothing is held only when that is certain |

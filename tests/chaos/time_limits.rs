@@ -21,7 +21,7 @@ const REQUESTS: [Request; 8] = [
     |cluster, name| cluster.lease(name).without_renewal(),
     |cluster, name| cluster.lease(name).mode(Mode::Shared).on_wait(drop),
     |cluster, name| cluster.lease(name).grace_period(S).lock_delay(S),
-    |cluster, name| cluster.lease(name).once_per(S),
+    |cluster, name| cluster.lease(name).cron("@yearly"),
     |cluster, name| cluster.lease_all([name, &format!("{name}-too")]),
     |cluster, name| cluster.lease_any([name]),
     |cluster, name| cluster.lease_subtree(name),

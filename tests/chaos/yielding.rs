@@ -268,7 +268,7 @@ fn request_that_cannot_yield_is_refused_with_a_remedy() {
         for (request, remedy) in [
             (agent.lease_all([NAME, "other"]), "one name"),
             (agent.lease_subtree(NAME), "one name"),
-            (agent.lease(NAME).once_per(S), "run to its end"),
+            (agent.lease(NAME).cron("@yearly"), "run to its end"),
         ] {
             assert_refused(request.yield_to(Waiters::any()).acquire().await.unwrap_err(), remedy);
         }

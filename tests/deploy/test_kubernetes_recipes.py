@@ -4,6 +4,7 @@ import json
 import os
 import shlex
 import subprocess
+import time
 from base64 import b64encode
 from urllib.request import Request, urlopen
 
@@ -107,6 +108,7 @@ def test_cron_job_blocks_no_bootstrap_repeats_a_failure_and_runs_once(app):
             {"op": "add", "path": "/spec/suspend", "value": True},
             {"op": "add", "path": "/spec/jobTemplate/spec/backoffLimit", "value": 1},
             {"op": "replace", "path": "/spec/jobTemplate/spec/template/spec/containers/0/args", "value": command},
+            {"op": "replace", "path": "/spec/jobTemplate/spec/template/spec/containers/0/command/4", "value": cron},
         ]
         app.apply("cron-job", patch=patch)
         app.kubectl("create", "job", job, "--from=cronjob/report")
@@ -115,10 +117,16 @@ def test_cron_job_blocks_no_bootstrap_repeats_a_failure_and_runs_once(app):
         app.kubectl("wait", f"job/{job}", f"--for=condition={condition}", "--timeout=3m", timeout=RECOVERY_S)
         return sum("the report runs" in app.log(pod) for pod in app.pods("report") if pod.startswith(job))
 
-    start("failing", 1)
+    cron = "0 2 * * *"
+    start("early", 0)
     wait_for("the job", lambda: [pod for pod in app.pods("report").values() if pod["status"]["phase"] == "Running"])
     app.apply("embedded")
     app.settle("the first start")
+    assert runs("early", "Failed") == 0, "a new cluster skips the slot under way"
+
+    # A daily slot that begins in the new cluster.
+    cron = time.strftime("%S %M %H * * *", time.gmtime(time.time() + 1))
+    start("failing", 1)
     assert runs("failing", "Failed") == 2
 
     for job, expected in [("good", 1), ("duplicate", 0)]:
@@ -132,8 +140,8 @@ def test_cron_job_fails_without_a_cluster(app: Namespace) -> None:
     patch = [
         {"op": "add", "path": "/spec/suspend", "value": True},
         {"op": "add", "path": "/spec/jobTemplate/spec/backoffLimit", "value": 0},
-        {"op": "test", "path": f"{command}/7", "value": "--wait"},
-        {"op": "replace", "path": f"{command}/8", "value": "5s"},
+        {"op": "test", "path": f"{command}/8", "value": "--wait"},
+        {"op": "replace", "path": f"{command}/9", "value": "5s"},
     ]
     app.apply("cron-job", patch=patch)
     app.kubectl("create", "job", "alone", "--from=cronjob/report")

@@ -67,6 +67,8 @@ mod readme;
 #[path = "../common/recorded_log.rs"]
 mod recorded_log;
 mod released;
+#[path = "../common/schedule.rs"]
+mod schedule;
 mod secret;
 mod stores;
 mod test_cluster;

@@ -19,6 +19,7 @@ mod exceptions {
     pyo3::import_exception!(leasehold._errors, LeaseLost);
     pyo3::import_exception!(leasehold._errors, NotAcquired);
     pyo3::import_exception!(leasehold._errors, Rejected);
+    pyo3::import_exception!(leasehold._errors, SlotMissed);
     pyo3::import_exception!(leasehold._errors, StaleToken);
     pyo3::import_exception!(leasehold._errors, Unavailable);
     pyo3::import_exception!(leasehold._errors, UnknownEffect);
@@ -33,6 +34,7 @@ pub(crate) fn import_exceptions(py: Python<'_>) {
     py.get_type::<exceptions::LeaseLost>();
     py.get_type::<exceptions::NotAcquired>();
     py.get_type::<exceptions::Rejected>();
+    py.get_type::<exceptions::SlotMissed>();
     py.get_type::<exceptions::StaleToken>();
     py.get_type::<exceptions::Unavailable>();
     py.get_type::<exceptions::UnknownEffect>();
@@ -171,6 +173,7 @@ fn to_exception(py: Python<'_>, error: Error, names: SettingNames) -> PyErr {
             exceptions::AlreadyFailed::new_err(text)
         }
         Error::Acquire(AcquireError::AlreadyRan { .. }) => exceptions::AlreadyRan::new_err(text),
+        Error::Acquire(AcquireError::SlotMissed { .. }) => exceptions::SlotMissed::new_err(text),
         Error::Acquire(AcquireError::TimedOut { .. } | AcquireError::InLockDelay { .. }) => {
             exceptions::NotAcquired::new_err(text)
         }

@@ -47,9 +47,9 @@ struct AcquireOptions {
     yield_after: Option<f64>,
     /// Whether Python tests each waiter.
     tests_waiters: bool,
-    once_per: Option<f64>,
+    cron: Option<String>,
+    timezone: Option<String>,
     retry_failed: bool,
-    accept_repeats: bool,
     program: Option<String>,
 }
 
@@ -74,14 +74,14 @@ impl AcquireOptions {
         if let Some(ttl) = self.ttl {
             request = request.ttl(duration(ttl)?);
         }
-        if let Some(period) = self.once_per {
-            request = request.once_per(duration(period)?);
+        if let Some(expression) = &self.cron {
+            request = request.cron(expression);
+        }
+        if let Some(zone) = &self.timezone {
+            request = request.timezone(zone);
         }
         if self.retry_failed {
             request = request.retry_failed();
-        }
-        if self.accept_repeats {
-            request = request.accept_repeats();
         }
         if let Some(program) = &self.program {
             request = request.program(program);

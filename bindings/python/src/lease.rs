@@ -54,6 +54,9 @@ pub(crate) struct Lease {
     subtrees: Vec<String>,
     #[pyo3(get)]
     shard_index: Option<u32>,
+    /// The start of a job's slot: seconds since 1970, the offset from UTC in seconds, and the zone.
+    #[pyo3(get)]
+    slot: Option<(i64, i32, String)>,
     #[pyo3(get)]
     has_watchdog: bool,
     /// Whether the program has got it. The result of a cancelled acquire is dropped before that.
@@ -260,6 +263,10 @@ impl Lease {
         Self {
             name: lease.name().to_string(),
             token: lease.token().get(),
+            slot: lease.slot().map(|slot| {
+                let zone = slot.time_zone().iana_name().unwrap_or("UTC").to_owned();
+                (slot.timestamp().as_second(), slot.offset().seconds(), zone)
+            }),
             ttl: lease.ttl().as_secs_f64(),
             names: texts(lease.names()),
             subtrees: texts(lease.subtrees()),

@@ -75,7 +75,7 @@ def test_fence_takes_paths_as_people_write_them(
 def test_durations_can_be_timedeltas(client: Client, other: Client, name: str) -> None:
     hour = timedelta(hours=1)
     job = client.lock(
-        name, ttl=timedelta(seconds=LONG), blocking_timeout=hour, lock_delay=hour, once_per=hour
+        name, ttl=timedelta(seconds=LONG), blocking_timeout=hour, lock_delay=hour, cron="@yearly"
     )
     with job as lease:
         assert lease.ttl == LONG and not lease.lost.wait(timedelta(milliseconds=1))

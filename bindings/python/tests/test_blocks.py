@@ -243,7 +243,7 @@ def test_lease_is_a_context_manager(client: Client, other: Client, name: str) ->
         pytest.fail("the block has run without a lease")
     with pytest.raises(leasehold.LeaseLost, match="maintenance"), lock.acquire() as lease:
         revoke(other, lease)
-    job = client.lock(f"{name}/job", once_per=3600)
+    job = client.lock(f"{name}/job", cron="@yearly")
     with pytest.raises(KeyError), ExitStack() as stack:
         stack.enter_context(job.acquire())
         raise KeyError

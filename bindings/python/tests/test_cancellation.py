@@ -129,7 +129,7 @@ def test_cancelled_release_finishes(client: Client, name: str, work: Work) -> No
 
 
 def test_cancelled_release_keeps_the_result_of_a_job(client: Client, name: str) -> None:
-    lock = client.lock(name, once_per=3600, retry_failed=True)
+    lock = client.lock(name, cron="@yearly", retry_failed=True)
     with pytest.raises(asyncio.CancelledError):
         asyncio.run(cancelled_end_of_block(lock, []))
     with pytest.raises(leasehold.AlreadyRan, match="ran on"), lock:

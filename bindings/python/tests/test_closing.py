@@ -198,7 +198,7 @@ def test_block_is_renewed_after_its_own_close_until_it_ends(client: Client, othe
 def test_release_in_finally_records_what_with_records(client: Client, name: str) -> None:
     def run_job(suffix: str, job: Callable[[], object], *exit_code: int) -> bool:
         """Returns whether the run counts as failed."""
-        lock = client.lock(f"{name}/{suffix}", once_per=LONG, retry_failed=True)
+        lock = client.lock(f"{name}/{suffix}", cron="@yearly", retry_failed=True)
         lease = lock.acquire()
         with suppress(ZeroDivisionError):
             try:

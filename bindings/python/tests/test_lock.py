@@ -155,34 +155,49 @@ def test_permits_are_limited(client: Client, other: Client, name: str) -> None:
         pass
 
 
-def test_job_runs_once_per_period(client: Client, other: Client, name: str) -> None:
-    with pytest.raises(ZeroDivisionError), client.lock(name, once_per=3600):
+def test_job_runs_once_in_its_slot(client: Client, other: Client, name: str) -> None:
+    with pytest.raises(ZeroDivisionError), client.lock(name, cron="@yearly"):
         raise ZeroDivisionError
-    with pytest.raises(leasehold.AlreadyFailed, match="failed on"), other.lock(name, once_per=3600):
+    with pytest.raises(leasehold.AlreadyFailed, match="failed on"), other.lock(name, cron="@yearly"):
         pass
     with pytest.raises(leasehold.AlreadyFailed):
-        other.lock(name, once_per=3600).acquire()
-    with other.lock(name, once_per=3600, retry_failed=True):
+        other.lock(name, cron="@yearly").acquire()
+    with other.lock(name, cron="@yearly", retry_failed=True):
         pass
     for each in (client, other):
         with (
             pytest.raises(leasehold.AlreadyRan, match="ran on other"),
-            each.lock(name, once_per=3600, retry_failed=True),
+            each.lock(name, cron="@yearly", retry_failed=True),
         ):
             pass
-        assert each.lock(name, once_per=3600).acquire() is None
+        assert each.lock(name, cron="@yearly").acquire() is None
 
 
-def test_cluster_in_memory_runs_only_a_job_that_accepts_repeats() -> None:
-    [address] = free_addresses(1)
-    with leasehold.Agent(listen=address, founders=[address], ttl=2, ttl_max=2) as agent:
-        with pytest.raises(leasehold.Rejected, match=r"data_dir=.*accept_repeats=True"):
-            agent.lock("job", once_per=3600).acquire()
-        with agent.lock("job", once_per=3600, accept_repeats=True):
-            pass
-        with pytest.raises(leasehold.AlreadyRan) as skipped, agent.lock("job", once_per=3600, accept_repeats=True):
-            pass
-        assert not isinstance(skipped.value, leasehold.AlreadyFailed)
+def test_slot_has_the_zone_of_the_schedule(client: Client, name: str) -> None:
+    with client.lock(name, cron="@yearly", timezone="Asia/Kolkata") as lease:
+        assert lease.slot is not None
+        assert lease.slot.isoformat().endswith("-01-01T00:00:00+05:30")
+    with client.lock(name) as lease:
+        assert lease.slot is None
+
+
+def test_missed_slot_is_never_silent(client: Client, other: Client, name: str) -> None:
+    with other.lock(name), pytest.raises(leasehold.SlotMissed, match="ended"):
+        client.lock(name, cron="* * * * * *").acquire()
+    with other.lock(name, cron="* * * * * *"):
+        pass
+    with pytest.raises(leasehold.SlotMissed, match="another schedule"):
+        client.lock(name, cron="@yearly").acquire()
+
+
+def test_wrong_schedule_is_refused_with_its_cause(client: Client, name: str) -> None:
+    with pytest.raises(leasehold.Rejected, match="no cron expression"):
+        client.lock(name, cron="daily").acquire()
+    with pytest.raises(leasehold.Rejected, match="no time zone"):
+        client.lock(name, cron="@daily", timezone="Berlin").acquire()
+    for keyword in ("once_per", "accept_repeats"):
+        with pytest.raises(TypeError, match='cron="0 2'):
+            client.lock(name, **{keyword: 1})  # type: ignore[call-overload]
 
 
 def test_wrong_arguments_are_rejected(client: Client, name: str) -> None:

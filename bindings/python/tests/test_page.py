@@ -273,7 +273,7 @@ def test_page_says_why_a_lease_expired_and_warns_of_no_absent_watchdog(page: Pag
 
 def test_failed_job_is_not_green(page: Page, agent: HttpAgent) -> None:
     for name, exit_code in [("backup", 3), ("report", 0)]:
-        agent.release(agent.acquire("cron", name=name, once_per_ms=3_600_000), exit_code)
+        agent.release(agent.acquire("cron", name=name, cron="@yearly"), exit_code)
     page.goto(agent.url_with_password)
 
     def is_green(element: Locator, css_property: str) -> bool:

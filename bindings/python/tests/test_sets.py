@@ -155,7 +155,7 @@ def test_any_takes_the_first_free_name_or_waits_for_one(client: Client, other: C
     [
         ("lock_all", ["a", "b"], {"permits": 2}, "permits"),
         ("lock_all", ["a", "b"], {"lock_delay": 1}, "lock delay"),
-        ("lock_any", ["a", "b"], {"once_per": 60}, "period"),
+        ("lock_any", ["a", "b"], {"cron": "@yearly"}, "schedule"),
         ("lock_all", [], {"subtrees": "src/**"}, r"src/\*\*"),
         ("lock_all", [str(number) for number in range(1025)], {}, "1024"),
         ("lock_all", [], {}, "at least one"),

@@ -137,3 +137,20 @@ def test_every_shard_begins_and_is_given_back_at_the_close(agents, other, name, 
 
     assert ended == {(index, True) for index in range(40)}
     assert other.leases(name) == []
+
+
+def test_job_runs_each_slot_once_and_goes_on_after_a_failure(client, other, name, caplog):
+    slots = queue.Queue()
+
+    def work(lease):
+        slots.put(lease.slot)
+        raise ValueError("the report fails")
+
+    with pytest.raises(leasehold.Rejected, match="matches no time"):
+        client.singleton(name, work, cron="0 0 30 2 *")
+    for replica in (client, other):
+        replica.singleton(name, work, cron="* * * * * *", timezone="Europe/Berlin")
+
+    seen = [slots.get(timeout=PATIENCE) for _ in range(3)]
+    assert seen == sorted(set(seen)) and seen[0].tzname() in ("CET", "CEST", "Europe/Berlin")
+    wait_until(lambda: any("in the slot from" in record.getMessage() for record in caplog.records))

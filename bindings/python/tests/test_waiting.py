@@ -114,7 +114,7 @@ def test_limit_is_kept_without_a_cluster(leasehold_cluster: TestCluster) -> None
             for blocking in (True, False)
             for call in [
                 (cluster.lock("x", blocking=blocking, blocking_timeout=0.01), {}),
-                (cluster.lock("x", once_per=60, blocking=blocking), {"blocking_timeout": 0.01}),
+                (cluster.lock("x", cron="@yearly", blocking=blocking), {"blocking_timeout": 0.01}),
                 (cluster.lock_all(["x", "y"], blocking_timeout=0.01), {"blocking": blocking}),
                 (cluster.lock_any(["x", "y"]), {"blocking": blocking, "blocking_timeout": 0.01}),
             ]

@@ -29,8 +29,8 @@ pub(crate) const STORAGE_FAILED: u8 = 74;
 pub(crate) const NOT_ACQUIRED: u8 = 75;
 /// `run`: the lease was lost, and the command was ended. `is-current`: the token is not current.
 pub(crate) const LEASE_LOST: u8 = 76;
-/// `run`: the job was skipped, because its run of this period has failed. Test drivers take 77 for a harmless skip.
-pub(crate) const PERIOD_FAILED: u8 = 79;
+/// `run`: the job's slot is missed, or its run has failed. Test drivers take 77 for a harmless skip.
+pub(crate) const SLOT_FAILED: u8 = 79;
 /// `run`: the command can't be executed. Shells use the same code.
 pub(crate) const NOT_EXECUTABLE: u8 = 126;
 /// `run`: the command was not found. Shells use the same code.
@@ -266,7 +266,8 @@ impl From<AcquireError> for CliError {
             | AcquireError::Metadata { .. }
             | AcquireError::InvalidMode { .. }
             | AcquireError::InvalidLockDelay { .. }
-            | AcquireError::InvalidPeriod { .. } => Self::usage(error),
+            | AcquireError::InvalidSchedule(_) => Self::usage(error),
+            AcquireError::SlotMissed { .. } => Self::with_exit_code(SLOT_FAILED, error),
             _ => Self::new(error),
         }
     }

@@ -7,7 +7,12 @@ use std::{io, str::FromStr as _};
 use chrono::SecondsFormat;
 use leasehold::diagnostics::SettingNames;
 use serde_json::json;
-use tracing_subscriber::{filter::Targets, fmt, layer::SubscriberExt as _, util::SubscriberInitExt as _};
+use tracing_subscriber::{
+    filter::{LevelFilter, Targets},
+    fmt,
+    layer::SubscriberExt as _,
+    util::SubscriberInitExt as _,
+};
 
 use self::fields::{TranslatedFields, translate_json};
 use crate::{
@@ -61,6 +66,19 @@ pub(crate) fn init(format: LogFormat) {
         }
     }
     warn_of(mistake);
+}
+
+/// Gives only the library's warnings about scheduled jobs to this function, as plain messages.
+pub(crate) fn init_for_jobs(write: impl Fn(&str) + Clone + Send + Sync + 'static) {
+    let modules = ["leasehold::lease::job", "leasehold::lease::acquisition::slot"];
+    let filter = Targets::new().with_targets(modules.map(|module| (module, LevelFilter::WARN)));
+    let write = move |record: &[u8]| write(one_line(record).trim());
+    let lines = fmt::layer().with_writer(move || LineWriter(write.clone())).log_internal_errors(false);
+    let lines = lines.without_time().with_level(false).with_target(false).with_ansi(false);
+    tracing_subscriber::registry()
+        .with(filter)
+        .with(lines.fmt_fields(TranslatedFields(SettingNames::Flags)))
+        .init();
 }
 
 /// Turns the log on, and gives each line to this function instead. A line begins with its level, and names variables.

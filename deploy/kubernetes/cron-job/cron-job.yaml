@@ -3,7 +3,7 @@ kind: CronJob
 metadata:
   name: report
 spec:
-  # Change `--once-per` together with this.
+  # Change `--cron` and `--timezone` together with these.
   schedule: "0 2 * * *"
   timeZone: Etc/UTC
   jobTemplate:
@@ -28,12 +28,11 @@ spec:
             - name: report
               image: report
               imagePullPolicy: IfNotPresent
-              # Kubernetes may start a job twice, so `--once-per` has the period of the schedule.
+              # Kubernetes may start a job twice, so `--cron` has the same schedule.
               # Without `--retry-failed`, the retry of a failed job would do nothing, and fail too.
-              # The agents run in memory, so they forget the run if most of them crash at once. `--accept-repeats` accepts that.
               # Without `--wait`, jobs would pile up while there is no cluster, and none would fail.
               # With `--json`, the log of a skipped run has the event `already_ran`, with the last run.
-              command: [leasehold, run, report, --once-per, 24h, --retry-failed, --accept-repeats, --wait, 5m, --json, --]
+              command: [leasehold, run, report, --cron, "0 2 * * *", --timezone, Etc/UTC, --retry-failed, --wait, 5m, --json, --]
               # Your command.
               args: [report]
               env:

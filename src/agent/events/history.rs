@@ -30,7 +30,7 @@ use crate::{
     runtime::{self, Either, Tasks, clock},
     state_machine::{Acquire, Outcome, time_of},
     storage::RecordFile,
-    types::{AgentName, limits::HISTORY_ANSWER_BYTES},
+    types::{AgentName, Diagnose as _, limits::HISTORY_ANSWER_BYTES},
 };
 
 /// The pause before the next events are collected, unless they are many. Also the pause between two writes to the file.
@@ -177,6 +177,9 @@ impl HistoryLog {
                 format!("it is reserved for {}", delay.agent)
             }
             Ok(Outcome::AlreadyRan(run)) => format!("the job {run}"),
+            Ok(Outcome::SlotMissed(reason)) => {
+                format!("its slot is missed: {}", reason.diagnostic().without_remedy())
+            }
             Ok(Outcome::Refused(error)) => error.to_string(),
             Ok(_) => return,
             // The details differ with each attempt.

@@ -93,9 +93,17 @@ impl ExpiryProposer {
     fn note_expiries(&self, ids: &[LeaseId], causes: &[ExpiryCause]) {
         let reading = self.lessor.replica.read();
         for (id, cause) in ids.iter().zip(causes) {
-            if let Some(view) = reading.table().lease(id) {
-                self.log.add((view.name, view.lease.owner.agent.clone(), *cause));
+            let Some(view) = reading.table().lease(id) else { continue };
+            let holder = view.lease.owner.agent.clone();
+
+            // The holder may be dead, and the other replicas have seen only that the job runs.
+            if let Some(slot) = view.lease.options.slot {
+                let name = &view.name;
+                tracing::warn!(
+                    "the run of {name:?} in {slot} has failed, because the lease of {holder:?} expires"
+                );
             }
+            self.log.add((view.name, holder, *cause));
         }
     }
 

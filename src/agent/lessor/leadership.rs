@@ -70,8 +70,10 @@ pub(crate) async fn follow(lessor: &Lessor, live: &LiveState, first_grant: Optio
             if !wait_left().is_zero() {
                 continue;
             }
-            let entry =
-                Entry { wall_unix_ms: clock::wall_unix_ms(), command: Command::Bootstrap { tokens_above } };
+            let command =
+                Command::Bootstrap { tokens_above, has_no_predecessor: settings.has_no_predecessor() };
+            let command = command.for_version(lessor.cluster_version());
+            let entry = Entry { wall_unix_ms: clock::wall_unix_ms(), command };
             if let Err(error) = lessor.consensus.propose_in(now.term, entry).await {
                 runtime::log_limited!(warn, %error, "the bootstrap entry was not committed; trying again");
                 runtime::sleep(settings.timing.heartbeat).await;

@@ -11,7 +11,7 @@ use crate::{
     codec::OLDEST_FORMAT_VERSION,
     config::Timing,
     raft::{Consensus, ConsensusError, Replica},
-    rpc::{Cause, Request, RequestError, Response, Slowdown},
+    rpc::{Cause, NEEDS_FORMAT, Request, RequestError, Response, Slowdown},
     runtime::clock::{self, Clock},
     state_machine::{Command, CommandError, Entry, Outcome, SETS_VERSION},
     transport::Transport,
@@ -22,7 +22,7 @@ use crate::{
     },
 };
 
-/// The refusal of a job that accepts no repeats.
+/// The refusal of a job without a slot that accepts no repeats. Only clients of release 0.2.0 get it, which know that option.
 const FORGETS_RUNS: &str = "a restart of the agents could make this job run twice in a period: most voters have no data \
     directory, so the cluster can forget its runs; give the agents data directories (AgentBuilder::data_dir), or accept \
     a repeated run (LeaseRequest::accept_repeats)";
@@ -30,8 +30,6 @@ const FORGETS_RUNS: &str = "a restart of the agents could make this job run twic
 /// See the module's documentation.
 pub(crate) struct LeaderHandler {
     timing: Timing,
-    /// The cluster is simulated, or inside one process.
-    is_for_tests: bool,
     live: Arc<LiveState>,
     ttl_limit: TtlLimit,
     clock: Arc<dyn Clock>,
@@ -48,7 +46,6 @@ impl LeaderHandler {
         let NodeContext { settings, live, lifecycle, consensus, replica, transport, .. } = context.clone();
         Self {
             timing: settings.timing,
-            is_for_tests: !settings.backends.is_real_network(),
             ttl_limit: TtlLimit::new(context),
             clock: settings.clock.clone(),
             live,
@@ -181,7 +178,7 @@ impl LeaderHandler {
             // A member could not read the entry. The sender has seen a later version, so this replica is behind.
             return Err(RequestError::Unavailable(upgrade_needed(needed).into()));
         }
-        if acquire.needs_durable_voters && self.refuses_jobs() {
+        if acquire.needs_durable_voters && !self.consensus.has_durable_majority() {
             return Err(RequestError::Refused(FORGETS_RUNS.to_owned()));
         }
         if *allowed_ttl_ms == Some(acquire.ttl_ms) {
@@ -194,11 +191,6 @@ impl LeaderHandler {
         }
         *allowed_ttl_ms = Some(acquire.ttl_ms);
         Ok(())
-    }
-
-    /// Whether this cluster refuses the jobs that accept no repeats.
-    fn refuses_jobs(&self) -> bool {
-        !self.is_for_tests && !self.consensus.has_durable_majority()
     }
 }
 
@@ -215,7 +207,7 @@ pub(super) fn upgrade_needed(needed: u8) -> String {
     match needed {
         SETS_VERSION => CommandError::NoSetsYet.to_string(),
         _ => format!(
-            "this request needs format version {needed}, which the cluster uses only when all of its members \
+            "{NEEDS_FORMAT} {needed}, which the cluster uses only when all of its members \
              know it; upgrade every agent, and check with `leasehold status`"
         ),
     }

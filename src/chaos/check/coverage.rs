@@ -29,7 +29,7 @@ pub const COVERAGE_GOALS: [(&str, Goal); 40] = [
     ("a name is closed by a lock delay", |h| {
         has_change(h, |kind| matches!(kind, ChangeKind::LockDelayStarted { .. }))
     }),
-    ("a job has already run in its period", |h| {
+    ("a job has already run in its slot", |h| {
         h.calls.iter().any(|call| call.response == CallResponse::AlreadyRan)
     }),
     ("three clients wait for one name", |h| has_queue_of(h, 3)),

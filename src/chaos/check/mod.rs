@@ -14,7 +14,7 @@
 //! | [`l10`] | holders get one reason for a loss, and it is true; watchers get every change in order |
 //! | [`l11`] | while faults last and a majority works, leases stay, names are granted, and the leader stays |
 //! | [`l12`] | no cluster makes its first grant while an earlier one runs, or has a valid lease |
-//! | [`once_per_period`] | after a successful run of a job, no other one starts in the same period |
+//! | [`l13`] | no slot of a scheduled job runs twice |
 //! | [`fence`] | the tokens of admitted writes never decrease |
 //! | [`members`] | the membership changes one step at a time and recovers, and no empty disk gets an old id |
 //!
@@ -31,11 +31,11 @@ mod log;
 mod membership;
 mod mutual_exclusion;
 mod notifications;
-mod periods;
 mod progress;
 mod queues;
 mod replicas;
 mod set_coverage;
+mod slots;
 mod succession;
 mod sweeps;
 mod takeover;
@@ -55,10 +55,10 @@ pub use self::{
     membership::{members, wrong_members},
     mutual_exclusion::{l1, l4, l5},
     notifications::l10,
-    periods::once_per_period,
     progress::l11,
     replicas::{l8, l9},
     set_coverage::SET_COVERAGE_GOALS,
+    slots::l13,
     succession::l12,
     tokens::{fence, l2},
 };
@@ -68,7 +68,7 @@ use super::history::History;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Violation {
-    /// The [rule](crate::chaos::check): `L1` to `L12`, `fence`, `members`, `period`, or a check that was added to the run.
+    /// The [rule](crate::chaos::check): `L1` to `L13`, `fence`, `members`, or a check that was added to the run.
     pub rule: &'static str,
     /// The time.
     pub at: Duration,
@@ -92,8 +92,7 @@ impl fmt::Display for Violation {
 pub type Checker = fn(&History) -> Vec<Violation>;
 
 /// All checkers.
-pub const ALL: &[Checker] =
-    &[l1, l2, l3, l4, l5, l6, l7, l8, l9, l10, once_per_period, fence, members, l11, l12];
+pub const ALL: &[Checker] = &[l1, l2, l3, l4, l5, l6, l7, l8, l9, l10, fence, members, l11, l12, l13];
 
 /// The violations that all checkers find, sorted by time.
 #[must_use]

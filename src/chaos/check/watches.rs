@@ -242,6 +242,7 @@ mod tests {
             waiter_ahead: None,
             watchdog: None,
             expires_in: None,
+            slot: None,
         };
         let violations = |index, leases, complete| {
             let kind = ChangeKind::CurrentLeases { leases, complete, lagged: true };

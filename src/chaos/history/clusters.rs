@@ -1,9 +1,15 @@
 //! What each cluster of a run has done. The [log](super::History::log) can't tell that, because each cluster numbers its
 //! entries anew.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
-use crate::{state_machine::Event, types::LeaseId};
+use crate::{
+    state_machine::Event,
+    types::{LeaseId, Name},
+};
 
 /// One cluster.
 #[derive(Debug, Clone, Default)]
@@ -11,6 +17,10 @@ pub(crate) struct ClusterRun {
     pub(crate) leases: BTreeMap<LeaseId, LeaseRun>,
     /// For each process, by its index: the last time at which it was the first to apply an entry.
     pub(crate) last_commits: BTreeMap<usize, Duration>,
+    /// The time of its bootstrap, or after a recovery that of its first entry.
+    pub(crate) began: Option<Duration>,
+    /// The runs of jobs that have ended with exit code 0.
+    pub(crate) successes: BTreeSet<LeaseId>,
     last_index: u64,
 }
 
@@ -22,17 +32,30 @@ pub(crate) struct LeaseRun {
     pub(crate) ended: Option<Duration>,
 }
 
+/// A program has got the lease for a slot of a scheduled job.
+#[derive(Debug, Clone)]
+pub(crate) struct JobRun {
+    pub(crate) at: Duration,
+    pub(crate) name: Name,
+    pub(crate) id: LeaseId,
+    pub(crate) slot_unix_ms: u64,
+    pub(crate) retry_failed: bool,
+}
+
 impl ClusterRun {
     /// A process has applied an entry.
     pub(in crate::chaos) fn add(&mut self, process: usize, at: Duration, index: u64, events: &[Event]) {
         // Every member applies each entry, and the first time counts.
+        self.began.get_or_insert(at);
         for event in events {
             match event {
                 Event::Granted { lease_id, ttl_ms, .. } => {
                     let ttl = Duration::from_millis(*ttl_ms);
                     self.leases.entry(*lease_id).or_insert(LeaseRun { granted: at, ttl, ended: None });
                 }
-                Event::Ended { lease_id, .. } => {
+                Event::Bootstrapped { .. } if index > self.last_index => self.began = Some(at),
+                Event::Ended { lease_id, exit_code, .. } => {
+                    self.successes.extend((*exit_code == Some(0)).then_some(*lease_id));
                     self.leases.entry(*lease_id).and_modify(|lease| lease.ended = lease.ended.or(Some(at)));
                 }
                 _ => {}

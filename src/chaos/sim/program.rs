@@ -22,6 +22,7 @@ use tokio::sync::oneshot;
 
 use super::{Phase, Sim};
 use crate::{
+    chaos::history::JobRun,
     chaos::{
         aim::{Aim, LastCheck, LeaseKey},
         environment::{NemesisOp, machine},
@@ -111,6 +112,10 @@ impl Sim {
             ProgramEvent::Renewing(sent) => drop(sent.set(self.now())),
             ProgramEvent::Renewed(id, sent) => self.recorder().record_renewal(id, sent),
             ProgramEvent::Granted(name) => granted.set(Some(name)),
+            ProgramEvent::RunBegan { name, id, slot_unix_ms, retry_failed } => {
+                let run = JobRun { at: self.now(), name, id, slot_unix_ms, retry_failed };
+                self.recorder().write(|history| history.job_runs.push(run));
+            }
             ProgramEvent::Checked(lease, call, ttl) => self.handle_check(lease, call, ttl),
             ProgramEvent::Ended(lease) => {
                 let lease = LeaseKey::of(&lease);

@@ -102,12 +102,10 @@ impl FailoverClient {
             let patience = patience.unwrap_or((left / 2).max(timeout / 4));
             let hedge_delay = self.hedge_delay(request, patience, left);
             if open_copies.try_add(request, &target) {
-                let updated = attempts.updated(request);
                 let connection = connection.clone();
                 let target = target.clone();
                 attempts.start(async move {
-                    let copy = updated.as_deref().unwrap_or(request);
-                    self.send_copy(&connection, copy, &target, left, hedge_delay).await
+                    self.send_copy(&connection, request, &target, left, hedge_delay).await
                 });
             }
 

@@ -45,7 +45,7 @@ fn plain(n: u128) -> Acquire {
 /// The ids from 1 to [`LAST`], with a ttl of 10 s. Tokens start at 1.
 fn crowded_table(acquire: fn(u128) -> Acquire) -> LeaseTable {
     let mut table = LeaseTable::new();
-    apply(&mut table, Command::Bootstrap { tokens_above: Token::new(0) });
+    apply(&mut table, Command::Bootstrap { tokens_above: Token::new(0), has_no_predecessor: false });
     for n in 1..=LAST {
         apply(&mut table, Command::Acquire(acquire(n)));
     }

@@ -70,7 +70,7 @@ async fn openapi_document_has_exactly_the_fields_of_the_answers() {
     let subtree = r#"{"subtrees": ["src"], "agent": "a", "lease_id": "3123456789abcdef0123456789abcdef"}"#;
     let job = |digit: u8| {
         let id = format!("{digit}123456789abcdef0123456789abcdef");
-        format!(r#"{{"name": "x", "agent": "a", "lease_id": "{id}", "once_per_ms": 3600000}}"#)
+        format!(r#"{{"name": "x", "agent": "a", "lease_id": "{id}", "cron": "0 0 1 1 *"}}"#)
     };
     for (method, path, content, pointer, schema) in [
         ("GET", "/v1/status", String::new(), "", "Status"),

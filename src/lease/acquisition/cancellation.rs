@@ -54,7 +54,7 @@ impl Acquisition {
         drop(waiter);
 
         // A grant to the waiter of a job would count as a run, which its caller must know.
-        if !matches!(reason, AcquireError::TimedOut { .. }) || self.job.has_period() {
+        if !matches!(reason, AcquireError::TimedOut { .. }) || self.is_job() {
             return self.give_up(cancel, reason).await;
         }
 

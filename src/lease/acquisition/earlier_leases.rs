@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use super::{Acquisition, JobOptions, RequestOptions};
+use super::{Acquisition, RequestOptions};
 use crate::{
     error::AcquireError,
     lease::{Lease, Renewer, time_limit::TimeLimit},
@@ -67,11 +67,9 @@ impl Acquisition {
     /// The same request, which doesn't join the queue.
     async fn try_again(&self) -> Result<Lease, AcquireError> {
         let started_at = self.now();
-        let late_by = self.job.late_by.saturating_add(started_at.since(self.started_at));
         let again = Arc::new(Self {
             context: self.context.clone(),
             options: RequestOptions { wait: false, ..self.options.clone() },
-            job: JobOptions { late_by, ..self.job },
             holder: self.holder.clone(),
             ttl: self.ttl,
             limit: TimeLimit::new(None, false),

@@ -92,6 +92,9 @@ impl Acquisition {
         if waiter.is_some_and(|waiter| !waiter.finish()) {
             return Ok(Attempt::Retry);
         }
+
+        // The cancellation of the lease id counts as no run.
+        self.check_slot()?;
         Ok(self.create_lease(grant, sent, cancel))
     }
 
@@ -111,6 +114,13 @@ impl Acquisition {
             return Attempt::Retry;
         };
         cancel.disarm();
+
+        #[cfg(feature = "chaos")]
+        if let Some(slot) = self.slot() {
+            use crate::runtime::program_event::{ProgramEvent, emit};
+            let (name, id, retry_failed) = (lease.name().clone(), lease.id(), self.options.retry_failed);
+            emit(|| ProgramEvent::RunBegan { name, id, slot_unix_ms: slot.start_unix_ms, retry_failed });
+        }
 
         if let Some(waiters) = &self.holder.yield_to {
             lease.begin_yielding(waiters.clone());

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use crate::{
     lease::{Waiters, renewer::RenewalPolicy},
     runtime::KillTimer,
+    state_machine::SlotRequest,
     types::{AgentName, Mode, Name, NameSet},
 };
 
@@ -21,6 +22,9 @@ pub(in crate::lease) struct RequestOptions {
     pub(in crate::lease) metadata: Bytes,
     pub(in crate::lease) mode: Mode,
     pub(in crate::lease) lock_delay_ms: u64,
+    /// Only for a scheduled job.
+    pub(in crate::lease) slot: Option<Box<SlotRequest>>,
+    pub(in crate::lease) retry_failed: bool,
     /// What others see. It is unknown for a `LeaseGuard`, whose user may arm a watchdog later.
     pub(in crate::lease) watchdog: Option<bool>,
 }

@@ -3,6 +3,7 @@
 use super::RequestOptions;
 use crate::{
     error::AcquireError,
+    lease::EarlyRequest,
     state_machine::{CommandError, LockDelayInfo, Outcome},
     types::{Name, Token},
 };
@@ -13,6 +14,8 @@ pub(super) enum NextStep {
     AcceptGrant { token: Token, chosen: Option<Name> },
     /// The lease id is in the queue of the name.
     WaitForGrant { position: u64 },
+    /// The slot of the job has not begun for the leader.
+    WaitForSlot(EarlyRequest),
     /// The lease id neither holds nor waits, so there is nothing to cancel.
     End(NoGrant),
     /// The answer fits no acquire, and says nothing about the lease id. So the id is cancelled.
@@ -57,6 +60,13 @@ pub(super) fn decide(outcome: Outcome, options: &RequestOptions) -> NextStep {
         Outcome::Refused(CommandError::NotBootstrapped) => NextStep::End(NoGrant::NotBootstrapped),
 
         Outcome::AlreadyRan(run) => fail(AcquireError::AlreadyRan { name: name(), run }),
+        Outcome::SlotMissed(reason) if let Some(request) = &options.slot => {
+            fail(AcquireError::SlotMissed { name: name(), slot: request.slot, reason })
+        }
+        Outcome::SlotNotBegun { leader_unix_ms } if let Some(request) = &options.slot => {
+            NextStep::WaitForSlot(EarlyRequest { slot: request.slot, leader_unix_ms })
+        }
+
         Outcome::Refused(refusal) => {
             fail(AcquireError::Refused { name: name(), detail: refusal.to_string() })
         }

@@ -67,9 +67,9 @@ pub(super) struct AcquireReply {
 }
 
 impl Acquisition {
-    /// Whether the request can be in a batch. That of a run can't, because each copy says how late it is.
+    /// Whether the request can be in a batch.
     pub(in crate::lease) fn fits_batch(&self) -> bool {
-        BatchedRequest::fits(self.options.set.as_ref(), &self.options.metadata) && !self.job.has_period()
+        BatchedRequest::fits(self.options.set.as_ref(), &self.options.metadata)
     }
 
     fn take_progress(&self) -> Progress {
@@ -118,14 +118,15 @@ impl Acquisition {
             seen,
             mode: self.options.mode,
             lock_delay_ms: self.options.lock_delay_ms,
-            period_ms: self.job.period_ms,
-            retry_failed: self.job.retry_failed,
-            late_ms: self.job.late_ms(now.since(self.started_at)),
+            period_ms: self.slot().map_or(0, |slot| slot.period_ms()),
+            retry_failed: self.options.retry_failed,
+            late_ms: 0,
             set: self.options.set.clone(),
             program: self.options.program.clone(),
-            needs_durable_voters: self.job.has_period() && !self.job.accepts_repeats,
+            needs_durable_voters: false,
             unused_lease_id: lock(&self.requests.last_run_id).as_deref().copied(),
             watchdog: self.options.watchdog,
+            slot: self.options.slot.clone(),
         })
     }
 
@@ -167,7 +168,8 @@ impl Acquisition {
                     outcome,
                     Outcome::Granted { .. } | Outcome::GrantedAny { .. } | Outcome::Queued { .. }
                 );
-                if self.job.has_period() && !matches!(outcome, Outcome::TooOld { .. }) {
+                if self.is_job() && !matches!(outcome, Outcome::TooOld { .. } | Outcome::SlotNotBegun { .. })
+                {
                     *lock(&self.requests.last_run_id) = Some(Box::new(cancel.id));
                 }
 

@@ -89,7 +89,7 @@ fn memory_budget_has_room_for_the_largest_table_of_format_3() {
     let mut table = LeaseTable::new();
     let mut apply =
         |index, command| table.apply(index, 1, &Entry { wall_unix_ms: 0, command }, &mut Vec::new());
-    apply(1, state_machine::Command::Bootstrap { tokens_above: Token::new(0) });
+    apply(1, state_machine::Command::Bootstrap { tokens_above: Token::new(0), has_no_predecessor: false });
     assert!(matches!(apply(2, state_machine::Command::Acquire(largest)), Outcome::Granted { .. }));
     assert!(table.memory_used() * LEASES_MAX as u64 <= BUDGET_BYTES);
 }

@@ -234,7 +234,8 @@ async fn within_10_s<T>(future: impl Future<Output = T>) -> T {
 }
 
 fn bootstrap(tokens_above: u64) -> Entry {
-    Entry { wall_unix_ms: 0, command: Command::Bootstrap { tokens_above: Token::new(tokens_above) } }
+    let command = Command::Bootstrap { tokens_above: Token::new(tokens_above), has_no_predecessor: false };
+    Entry { wall_unix_ms: 0, command }
 }
 
 /// In its old term, the leader could use log ids for a second time.

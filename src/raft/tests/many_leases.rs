@@ -31,7 +31,8 @@ async fn machine_with_leases() -> StateMachineAdapter {
         StateMachineAdapter::restore(Arc::new(NoJournal), Replica::new(), None, Arc::new(true.into()));
     let mut machine = machine.await.unwrap();
     let acquire = |n: u64| Command::Acquire(Acquire::sample(&format!("lease/{n}"), n.into(), "a"));
-    apply(&mut machine, vec![Command::Bootstrap { tokens_above: Token::new(0) }]).await;
+    apply(&mut machine, vec![Command::Bootstrap { tokens_above: Token::new(0), has_no_predecessor: false }])
+        .await;
     apply(&mut machine, (1..=LEASES).map(acquire).collect()).await;
     machine
 }

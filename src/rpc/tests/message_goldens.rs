@@ -59,6 +59,7 @@ fn acquire() -> Acquire {
         late_ms: 0,
         needs_durable_voters: false,
         unused_lease_id: None,
+        slot: None,
         watchdog: None,
         set: None,
         program: None,
@@ -82,6 +83,7 @@ fn holder_info() -> HolderInfo {
         waiter_ahead: None,
         watchdog: None,
         expires_in: None,
+        slot: None,
     }
 }
 
@@ -89,6 +91,7 @@ fn run_info() -> RunInfo {
     let Owner { agent, node } = owner();
     let time = |ms| DateTime::from_timestamp_millis(ms).unwrap();
     RunInfo {
+        slot: None,
         agent,
         node,
         token: token(),
@@ -501,6 +504,7 @@ fn largest_requests_are_within_the_limit() {
         late_ms: u64::MAX,
         needs_durable_voters: true,
         unused_lease_id: Some(LeaseId::from_bits(u128::MAX)),
+        slot: None,
         watchdog: Some(true),
         retry_failed: true,
         set: None,

@@ -40,6 +40,7 @@ fn holder() -> HolderInfo {
         waiter_ahead: None,
         watchdog: None,
         expires_in: None,
+        slot: None,
     }
 }
 

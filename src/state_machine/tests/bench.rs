@@ -37,7 +37,7 @@ impl TableBench {
             queued_name: Name::literal("bench/queued"),
             queue: VecDeque::new(),
         };
-        bench.apply(Command::Bootstrap { tokens_above: Token::new(0) });
+        bench.apply(Command::Bootstrap { tokens_above: Token::new(0), has_no_predecessor: false });
         bench.apply(Command::SetMemoryBudget { bytes: u64::MAX, seen: 0 });
         bench
     }
@@ -75,6 +75,7 @@ impl TableBench {
             late_ms: 0,
             needs_durable_voters: false,
             unused_lease_id: None,
+            slot: None,
             watchdog: Some(false),
             set,
             program,

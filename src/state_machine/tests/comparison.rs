@@ -119,6 +119,7 @@ impl Comparison {
                     4 => u64::MAX - 2_048 * u64::from(*n / 8 % 6),
                     _ => 1 << 40,
                 }),
+                has_no_predecessor: false,
             },
             Operation::Acquire { name: n, agent: a, wait, lag, sent, mode, has_lock_delay, run } => {
                 let mode = mode_of(*mode);
@@ -145,6 +146,7 @@ impl Comparison {
                     needs_durable_voters: false,
                     unused_lease_id,
                     watchdog: [None, Some(false), Some(true)][*a % 3],
+                    slot: None,
                     set: None,
                     program: None,
                 });

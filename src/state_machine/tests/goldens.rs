@@ -1,5 +1,8 @@
 //! Golden files of everything that this module stores or sends, and tests with damaged and forged bytes.
 
+#[path = "job_goldens.rs"]
+mod jobs;
+
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -49,6 +52,7 @@ fn acquire() -> Acquire {
         late_ms: 0,
         needs_durable_voters: false,
         unused_lease_id: None,
+        slot: None,
         watchdog: None,
         set: None,
         program: None,
@@ -70,7 +74,7 @@ fn commands() -> Vec<(&'static str, Command)> {
     let token = Token::new(1 << 60);
     let judged = |verdict| Command::JudgedAcquire { swept_at: 1 << 40, verdict, acquire: acquire() };
     let all = vec![
-        Command::Bootstrap { tokens_above: token },
+        Command::Bootstrap { tokens_above: token, has_no_predecessor: false },
         Command::Acquire(acquire()),
         Command::Release { lease_id: id(0x11), exit_code: None },
         Command::Cancel { lease_id: id(0x11) },
@@ -132,8 +136,12 @@ fn errors() -> Vec<CommandError> {
     ]
 }
 
+const SLOT: Slot =
+    Slot { start_unix_ms: 1_700_000_000_000, end_unix_ms: 1_700_000_060_000, schedule: 1 << 30 };
+
 fn run_info() -> RunInfo {
     RunInfo {
+        slot: None,
         agent: owner("agent-a").agent,
         node: owner("agent-a").node,
         token: Token::new(1 << 60),
@@ -169,6 +177,7 @@ fn outcomes() -> Vec<(String, Outcome)> {
             waiter_ahead: None,
             watchdog: None,
             expires_in: None,
+            slot: None,
         })),
         Outcome::InLockDelay(LockDelayInfo { agent: agent.clone(), token, delay: Duration::from_secs(15) }),
         Outcome::TooOld { horizon: 77 },
@@ -207,6 +216,16 @@ fn outcomes() -> Vec<(String, Outcome)> {
         .map(|state| Outcome::AlreadyEnded { state }),
     );
     all.extend(errors().into_iter().map(Outcome::Refused));
+    all.push(Outcome::SlotNotBegun { leader_unix_ms: 1_700_000_000_000 });
+    let other_run = Box::new(RunInfo { slot: Some(SLOT), ..run_info() });
+    let before_cluster = MissReason::BeforeCluster { horizon: SLOT.end() };
+    let reasons = [
+        MissReason::Ended,
+        before_cluster,
+        MissReason::OtherSchedule(other_run),
+        MissReason::FirstDeployment,
+    ];
+    all.extend(reasons.map(Outcome::SlotMissed));
     let with_name = |outcome: Outcome| {
         let name = match &outcome {
             Outcome::Bootstrapped => "bootstrapped",
@@ -235,6 +254,11 @@ fn outcomes() -> Vec<(String, Outcome)> {
             Outcome::GrantedAny { .. } => "granted_any",
             Outcome::SetHeld { .. } => "set_held",
             Outcome::SetInLockDelay { .. } => "set_in_lock_delay",
+            Outcome::SlotNotBegun { .. } => "slot_not_begun",
+            Outcome::SlotMissed(MissReason::Ended) => "slot_ended",
+            Outcome::SlotMissed(MissReason::BeforeCluster { .. }) => "slot_before_cluster",
+            Outcome::SlotMissed(MissReason::OtherSchedule(_)) => "slot_behind_other_schedule",
+            Outcome::SlotMissed(MissReason::FirstDeployment) => "slot_before_first_deployment",
             Outcome::BehindWaiters(_) | Outcome::Swept { .. } => unreachable!("it is never sent"),
             Outcome::Refused(error) => {
                 let text = format!("{error:?}");
@@ -261,49 +285,6 @@ fn encoding_of_commands_matches_golden_files() {
     commands_alone.push(codec::encode(&Command::SkipTokens { count: 0 }));
     golden::check_all_variants::<Command>(&commands_alone);
     golden::check_decoder::<Entry>(&goldens);
-}
-
-#[test]
-fn encoding_of_ticks_matches_golden_files() {
-    const NOW: u64 = 1_700_000_000_000;
-    let run = |n| {
-        Command::Acquire(Acquire { lease_id: id(n), seen: 0, period_ms: 1_000, late_ms: 300, ..acquire() })
-    };
-    golden::check("table/command_acquire_late", &Entry { wall_unix_ms: NOW, command: run(1) });
-    let mut table = LeaseTable::new();
-    table.raise_version(runs::TICKS_VERSION);
-    let release = Command::Release { lease_id: id(1), exit_code: Some(0) };
-    let commands = [Command::Bootstrap { tokens_above: Token::new(7) }, run(1), release, run(2), run(3)];
-    for (index, command) in (1..).zip(commands) {
-        table.apply(index, 1, &Entry { wall_unix_ms: NOW + 1_000 * index, command }, &mut Vec::new());
-    }
-    assert_eq!((table.runs.len(), table.counts().leases, table.counts().waiters), (1, 1, 1));
-    let golden = golden::check_unversioned("v4/table/snapshot", &table.snapshot().to_bytes());
-    assert_eq!(LeaseTable::restore(&golden).unwrap().snapshot().to_bytes(), golden);
-}
-
-#[test]
-fn encoding_of_unused_runs_matches_golden_files() {
-    const NOW: u64 = 1_700_000_000_000;
-    let run = Acquire { lease_id: id(1), seen: 0, period_ms: 1_000, ..acquire() };
-    let again =
-        Acquire { lease_id: id(2), needs_durable_voters: true, unused_lease_id: Some(id(1)), ..run.clone() };
-    golden::check(
-        "table/command_acquire_again",
-        &Entry { wall_unix_ms: NOW, command: Command::Acquire(again) },
-    );
-
-    let mut table = LeaseTable::new();
-    table.raise_version(runs::EXACT_RUNS_VERSION);
-    let expire = Command::Expire { term: 1, targets: vec![(id(1), Some(Token::new(8)))], causes: vec![] };
-    let commands = [Command::Bootstrap { tokens_above: Token::new(7) }, Command::Acquire(run), expire];
-    for (index, command) in (1..).zip(commands) {
-        table.apply(index, 1, &Entry { wall_unix_ms: NOW + index, command }, &mut Vec::new());
-    }
-    assert_eq!(Vec::from_iter(table.runs.values().map(|run| run.heir)), [Some(id(1))]);
-    let golden =
-        golden::check_unversioned("v6/table/snapshot_with_expired_run", &table.snapshot().to_bytes());
-    assert_eq!(LeaseTable::restore(&golden).unwrap().runs, table.runs);
 }
 
 #[test]
@@ -336,7 +317,7 @@ fn table() -> LeaseTable {
         Command::Acquire(Acquire { name, lease_id, mode, seen: 0, ..acquire() })
     };
     let log = [
-        Command::Bootstrap { tokens_above: Token::new(1 << 60) },
+        Command::Bootstrap { tokens_above: Token::new(1 << 60), has_no_predecessor: false },
         Command::Cancel { lease_id: id(0x99) },
         acquire_as(1, "orders.db"),
         acquire_as(2, "orders.db"),
@@ -407,7 +388,7 @@ fn snapshot_with_many_records_restores_to_the_same_table() {
         index += 1;
         table.apply(index, 1, &Entry { wall_unix_ms: 0, command }, &mut vec![]);
     };
-    apply(Command::Bootstrap { tokens_above: Token::new(0) });
+    apply(Command::Bootstrap { tokens_above: Token::new(0), has_no_predecessor: false });
     for n in 0..count {
         let lease_id = |kind: u128| LeaseId::from_bits(u128::from(n) << 8 | kind);
         let acquire_name = |name: String, kind| {
@@ -432,7 +413,7 @@ fn snapshot_with_many_records_restores_to_the_same_table() {
 #[test]
 fn restored_leases_are_indexed_in_the_order_of_their_ids() {
     let mut table = LeaseTable::new();
-    let bootstrap = Command::Bootstrap { tokens_above: Token::new(0) };
+    let bootstrap = Command::Bootstrap { tokens_above: Token::new(0), has_no_predecessor: false };
     let acquires = (1..=1_000_u128).map(|n| {
         let name = Name::new(format!("name-{n}")).unwrap();
         Command::Acquire(Acquire {

@@ -56,7 +56,7 @@ impl World {
         let mut world =
             Self { table, leases: vec![vec![]; programs], next: vec![0; programs], swept: 0, found: vec![] };
         world.table.raise_version(crate::codec::FORMAT_VERSION);
-        world.apply(Command::Bootstrap { tokens_above: Token::new(0) });
+        world.apply(Command::Bootstrap { tokens_above: Token::new(0), has_no_predecessor: false });
         world
     }
 

@@ -26,7 +26,7 @@ impl Log {
         let mut log =
             Self { table: LeaseTable::new(), entries: Hasher::new(), results: Hasher::new(), random: 1 };
         log.table.raise_version(version);
-        log.apply(Command::Bootstrap { tokens_above: Token::new(0) });
+        log.apply(Command::Bootstrap { tokens_above: Token::new(0), has_no_predecessor: false });
         log
     }
 

@@ -25,6 +25,7 @@ impl Acquire {
             late_ms: 0,
             needs_durable_voters: false,
             unused_lease_id: None,
+            slot: None,
             watchdog: None,
             set: None,
             program: None,

@@ -35,7 +35,10 @@ use crate::{
 impl ModelState {
     /// Applies the first entry of the cluster.
     pub(super) fn bootstrap(&mut self) {
-        let entry = Entry { wall_unix_ms: 0, command: Command::Bootstrap { tokens_above: Token::new(0) } };
+        let entry = Entry {
+            wall_unix_ms: 0,
+            command: Command::Bootstrap { tokens_above: Token::new(0), has_no_predecessor: false },
+        };
         Arc::make_mut(&mut self.table).apply(self.index, self.term, &entry, &mut Vec::new());
     }
 
@@ -408,6 +411,7 @@ impl ModelState {
                 late_ms: 0,
                 needs_durable_voters: false,
                 unused_lease_id: None,
+                slot: None,
                 watchdog: None,
                 set: None,
                 program: None,

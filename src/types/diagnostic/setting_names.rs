@@ -27,8 +27,7 @@ const REGULAR: [&str; 19] = [
 ];
 
 /// The others: method, flag, variable, Python argument. Where one of them doesn't exist, it is the nearest thing.
-const IRREGULAR: [[&str; 4]; 11] = [
-    ["accept_repeats", "--accept-repeats", "--accept-repeats", "accept_repeats=True"],
+const IRREGULAR: [[&str; 4]; 10] = [
     ["retry_failed", "--retry-failed", "--retry-failed", "retry_failed=True"],
     ["agents", "--connect", "LEASEHOLD_CONNECT", "agents="],
     ["founders", "--founder", "LEASEHOLD_FOUNDER", "founders="],

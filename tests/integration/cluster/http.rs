@@ -142,11 +142,11 @@ async fn lease_over_http_is_the_same_at_every_agent_until_it_is_released() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn job_over_http_runs_once_per_period() {
+async fn job_over_http_runs_once_in_its_slot() {
     let mut cluster = Cluster::start_in_real_time(3).await;
     let http = Listeners::open(&cluster).await;
     let mut acquire = acquire_body(LEASE_IDS[0]);
-    acquire["once_per_ms"] = 3_600_000.into();
+    acquire["cron"] = crate::schedule::daily_from_now().into();
     assert_eq!(http.post(0, "/v1/acquire", &acquire).await.0, 200);
     let failed = json!({ "lease_id": LEASE_IDS[0], "exit_code": 3 });
     assert_eq!(http.post(0, "/v1/release", &failed).await.0, 204);
@@ -163,21 +163,37 @@ async fn job_over_http_runs_once_per_period() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn job_over_http_accepts_repeats_and_names_the_grant_that_it_never_saw() {
+async fn job_over_http_has_failed_without_an_exit_code_and_hides_no_other_schedule() {
     let mut cluster = Cluster::start_in_real_time(1).await;
-    cluster.stop_all().await;
-    cluster.agents = vec![super::fixture::builder_in_memory().start().await.unwrap()];
     let http = Listeners::open(&cluster).await;
     let mut acquire = acquire_body(LEASE_IDS[0]);
-    acquire["once_per_ms"] = 3_600_000.into();
+    acquire["cron"] = crate::schedule::daily_from_now().into();
+    let (status, lease) = http.post(0, "/v1/acquire", &acquire).await;
+    assert!(status == 200 && lease["slot"].is_string(), "{lease}");
+    assert_eq!(http.post(0, "/v1/release", &json!({ "lease_id": LEASE_IDS[0] })).await.0, 204);
+
+    acquire["lease_id"] = LEASE_IDS[1].into();
+    let run = &http.post(0, "/v1/acquire", &acquire).await.1["last_run"];
+    assert!(run["failed"] == true && run["exit_code"].is_null() && run["slot"] == lease["slot"], "{run}");
+
+    (acquire["lease_id"], acquire["cron"]) = (LEASE_IDS[2].into(), "@yearly".into());
     let (status, problem) = http.post(0, "/v1/acquire", &acquire).await;
-    let names = |remedy| problem["detail"].as_str().unwrap().contains(remedy);
-    assert!(status == 422 && names("--data-dir") && names("`accept_repeats`"), "{problem}");
+    assert!(status == 409 && problem["type"].as_str().unwrap().ends_with("#missed"), "{problem}");
+    assert!(problem["detail"].as_str().unwrap().contains("another schedule"), "{problem}");
+    drop(http);
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn job_over_http_names_the_grant_that_it_never_saw() {
+    let mut cluster = Cluster::start_in_real_time(1).await;
+    let http = Listeners::open(&cluster).await;
+    let mut acquire = acquire_body(LEASE_IDS[0]);
+    acquire["cron"] = crate::schedule::daily_from_now().into();
 
     // The answer is lost, and the lease expires.
-    acquire["accept_repeats"] = true.into();
     acquire["ttl_ms"] = 2_000.into();
-    ask_until("the new cluster", async || http.post(0, "/v1/acquire", &acquire).await.0 == 200).await;
+    assert_eq!(http.post(0, "/v1/acquire", &acquire).await.0, 200);
     let name = acquire["name"].as_str().unwrap().to_owned();
     ask_until("the expiry", async || cluster.agents[0].holder(&name).await.unwrap().is_none()).await;
 

@@ -134,15 +134,16 @@ async fn integers_are_those_of_json_schema() {
     for wrong in [r#""ttl_ms": 2000.5"#, r#""wait_ms": -1"#, r#""wait_ms": "1""#, r#""ttl_ms": 1e30"#] {
         assert_eq!(connection.post("/v1/acquire", &acquire(wrong)).await.status(), 400, "{wrong}");
     }
+    let cron = crate::schedule::daily_from_now();
     let fields =
-        r#""ttl_ms": 200000.0, "wait_ms": 1e30, "lock_delay_ms": -0, "once_per_ms": 3.6e6, "seen": null"#;
+        &format!(r#""ttl_ms": 2.0e5, "wait_ms": 1e30, "lock_delay_ms": -0, "cron": "{cron}", "seen": null"#);
     assert_eq!(json_of(connection.post("/v1/acquire", &acquire(fields)).await).await["ttl_ms"], 200_000);
     for (exit_code, status) in [("2147483648", 400), ("-3.0", 204)] {
         let answer = connection.post("/v1/release", &format!(r#"{{{id}, "exit_code": {exit_code}}}"#)).await;
         assert_eq!(answer.status(), status, "{exit_code}");
     }
     let run = &json_of(connection.get("/v1/holder?name=orders").await).await["last_run"];
-    assert_eq!((&run["exit_code"], &run["period_ms"]), (&json!(-3), &json!(3_600_000)));
+    assert_eq!((&run["exit_code"], &run["period_ms"]), (&json!(-3), &json!(86_400_000)));
     for (query, status) in
         [("1001", 200), ("99999999999999999999999", 200), ("99999999999999999999999x", 400), ("-1", 400)]
     {
@@ -164,7 +165,6 @@ async fn openapi_document_has_the_limits_of_the_library_and_of_the_cluster() {
         (&fields["ttl_ms"]["minimum"], cluster.timing.ttl_min().as_millis()),
         (&fields["ttl_ms"]["maximum"], TTL_MAX.as_millis()),
         (&fields["lock_delay_ms"]["maximum"], LOCK_DELAY_MAX.as_millis()),
-        (&fields["once_per_ms"]["maximum"], PERIOD_MAX.as_millis()),
         (&fields["permits"]["maximum"], PERMITS_MAX.into()),
         (&fields["metadata"]["maxLength"], METADATA_BYTES_MAX as u128),
         (&fields["agent"]["maxLength"], AGENT_NAME_BYTES_MAX as u128),

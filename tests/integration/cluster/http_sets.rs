@@ -227,8 +227,13 @@ async fn largest_set_fits_into_a_body_and_mistakes_are_explained() {
         (json!({ "any_of": ["a", "b"], "name": "c" }), "combined"),
         (json!({ "names": ["a", "b"], "mode": "permits", "permits": 2 }), "a permit"),
         (json!({ "subtrees": ["a"], "lock_delay_ms": 1 }), "lock delay"),
-        (json!({ "names": ["a", "b"], "once_per_ms": 1 }), "period"),
-        (json!({ "any_of": ["a", "b"], "once_per_ms": 1 }), "period"),
+        (json!({ "names": ["a", "b"], "cron": "@daily" }), "schedule"),
+        (json!({ "any_of": ["a", "b"], "cron": "@daily" }), "schedule"),
+        (json!({ "name": "a", "cron": "@daily", "mode": "shared" }), "mode shared"),
+        (json!({ "name": "a", "cron": "0 25 * * *" }), "`cron`"),
+        (json!({ "name": "a", "cron": "@daily", "timezone": "Berlin" }), "`timezone`"),
+        (json!({ "name": "a", "timezone": "UTC" }), "needs `cron`"),
+        (json!({ "name": "a", "once_per_ms": 60_000 }), r#""cron": "0 2 * * *""#),
         (json!({ "name": "a", "program": "" }), "`program`"),
     ] {
         assert_detail(&http.acquire(0, &request("bob", fields), 400).await, expected);
@@ -236,13 +241,12 @@ async fn largest_set_fits_into_a_body_and_mistakes_are_explained() {
     for (fields, field) in [
         (json!({ "name": "a", "mode": "permits", "permits": 0 }), "`permits`"),
         (json!({ "name": "a", "mode": "shared", "lock_delay_ms": 1 }), "`lock_delay_ms`"),
-        (json!({ "name": "a", "once_per_ms": u64::MAX }), "`once_per_ms`"),
     ] {
         assert_detail(&http.acquire(0, &request("bob", fields), 422).await, field);
     }
     // One plain name is an ordinary request, and any one of several can be a permit.
     for fields in [
-        json!({ "names": ["job", "job"], "once_per_ms": 60_000 }),
+        json!({ "names": ["job", "job"], "cron": crate::schedule::daily_from_now() }),
         json!({ "any_of": ["a", "b"], "mode": "permits", "permits": 2 }),
     ] {
         assert_eq!(http.acquire(0, &request("bob", fields), 200).await["set"], Value::Null);

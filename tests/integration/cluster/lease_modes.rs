@@ -1,4 +1,4 @@
-//! Shared leases, permits, lock delays, and jobs that run once per period.
+//! Shared leases, permits, lock delays, and scheduled jobs.
 
 use std::time::Duration;
 
@@ -109,14 +109,16 @@ async fn lock_delay_keeps_everybody_out_after_an_expiry() {
 
 /// Agents and clients use the same methods. A change of leader makes no difference.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn job_runs_once_per_period_on_one_of_many_hosts() {
+async fn job_runs_once_in_its_slot_on_one_of_many_hosts() {
     const HOUR: Duration = Duration::from_secs(60 * 60);
     let mut cluster = Cluster::start_durable(3).await;
     let client = Client::builder("client").agents(cluster.addresses.clone()).connect().await.unwrap();
+    let cron = &crate::schedule::daily_from_now();
     let hosts = cluster.agents.iter().map(|agent| &**agent).chain([&*client]);
     let runs =
-        hosts.map(async |host: &ClusterHandle| match host.lease("nightly").once_per(HOUR).acquire().await {
+        hosts.map(async |host: &ClusterHandle| match host.lease("nightly").cron(cron).acquire().await {
             Ok(lease) => {
+                assert_eq!(lease.slot().unwrap().strftime("%S %M %H * * *").to_string(), *cron);
                 let token = lease.token();
                 lease.release_with_exit_code(3).await.unwrap();
                 Some(token)
@@ -129,12 +131,12 @@ async fn job_runs_once_per_period_on_one_of_many_hosts() {
 
     let leader = cluster.leader().await;
     cluster.agents.remove(leader).shutdown().await;
-    let refused = client.lease("nightly").once_per(HOUR).acquire().await.unwrap_err();
+    let refused = client.lease("nightly").cron(cron).acquire().await.unwrap_err();
     let AcquireError::AlreadyRan { run, .. } = refused else { panic!("{refused}") };
-    assert_eq!((run.token, run.exit_code, run.period), (tokens[0], Some(3), HOUR));
+    assert_eq!((run.token, run.exit_code, run.period), (tokens[0], Some(3), 24 * HOUR));
     assert_eq!(client.inspect("nightly").await.unwrap().last_run, Some(*run));
     // A run also fails if its lease is dropped.
-    let again = |host: &ClusterHandle| host.lease("nightly").once_per(HOUR).retry_failed();
+    let again = |host: &ClusterHandle| host.lease("nightly").cron(cron).retry_failed();
     drop(again(&client).acquire().await.unwrap());
     again(&cluster.agents[0]).acquire().await.unwrap().release().await.unwrap();
     let refused = again(&client).try_acquire().await.unwrap_err();
@@ -142,8 +144,12 @@ async fn job_runs_once_per_period_on_one_of_many_hosts() {
         matches!(&refused, AcquireError::AlreadyRan { run, .. } if run.exit_code == Some(0)),
         "{refused}"
     );
-    for request in [client.lease("x").once_per(Duration::ZERO), client.lease("x").once_per(400 * 24 * HOUR)] {
-        assert!(matches!(request.acquire().await, Err(AcquireError::InvalidPeriod { .. })));
+    for request in [
+        client.lease("x").cron("0 2"),
+        client.lease("x").timezone("UTC"),
+        client.lease("x").cron(cron).mode(Mode::Shared),
+    ] {
+        assert!(matches!(request.acquire().await, Err(AcquireError::InvalidSchedule(_))));
     }
     client.close().await;
     cluster.stop_all().await;

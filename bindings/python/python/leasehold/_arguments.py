@@ -54,6 +54,8 @@ def refuse_keywords(function: str, keywords: dict[str, Any], *, has_ttl: bool = 
             text += "; use `blocking_timeout` to limit the wait for the lock"
             if has_ttl:
                 text += ", or `ttl` for the time after which the lock of a dead holder expires"
+        elif keyword in ("once_per", "accept_repeats"):
+            text += '; give the job\'s schedule instead, as in `cron="0 2 * * *", timezone="Europe/Berlin"`'
         raise TypeError(text)
 
 

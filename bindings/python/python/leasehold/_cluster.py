@@ -119,9 +119,9 @@ class Cluster:
         permits: int | None = None,
         lock_delay: Duration = 0.0,
         renew: bool = True,
-        once_per: Duration | None = None,
+        cron: str | None = None,
+        timezone: str | None = None,
         retry_failed: bool = False,
-        accept_repeats: bool = False,
         program: str | None = None,
         watchdog: bool = False,
         ends_with_process: bool = False,
@@ -139,12 +139,12 @@ class Cluster:
         - `lock_delay`: for how many seconds nobody can acquire the name after its lease has expired.
         - `renew`: whether the lease is renewed in the background. Otherwise call `Lease.extend`, or drop the lease
           and let it expire.
-        - `once_per`: for a job that many hosts try to run, but only one runs in each period of so many seconds. All
-          others get `AlreadyRan`. The run has failed if its `with` block raises an exception. Then they get its
-          subclass `AlreadyFailed`. Unless most voters have data directories, the acquire raises `Rejected`.
-        - `retry_failed`: with `once_per`, a failed run can be repeated in the same period.
-        - `accept_repeats`: with `once_per`, accepts a cluster in memory. If most of its agents restart at once, the job
-          can run again in the same period.
+        - `cron`: makes it a scheduled job, which many hosts try to run. Each slot, from one time of the schedule to the
+          next, runs at most once. Give five fields as in a crontab, or six with the second first. The first acquire in
+          a slot gets the lease, and all others get `AlreadyRan`. The run has failed if its `with` block raises an
+          exception. Then they get its subclass `AlreadyFailed`. If the slot can't run, they get `SlotMissed`.
+        - `timezone`: the IANA name of the zone of `cron`. The default is UTC, never the host's zone.
+        - `retry_failed`: with `cron`, a failed run can be repeated in the same slot.
         - `program`: the deadlock group. A request passes the waiting sets that wait for a lease of its group, so that
           they don't deadlock. The default is this agent or client, or the `leasehold run` that has started this
           process. Give threads that work independently different values.
@@ -182,9 +182,9 @@ class Cluster:
             "watchdog": watchdog,
             "ends_with_process": ends_with_process,
             **yield_options(yield_to, yield_after),
-            "once_per": seconds(once_per),
+            "cron": None if cron is None else checked_name_type(cron, "`cron`"),
+            "timezone": None if timezone is None else checked_name_type(timezone, "`timezone`"),
             "retry_failed": retry_failed,
-            "accept_repeats": accept_repeats,
             "program": _program_of_run() if program is None else checked_name_type(program, "`program`"),
         }
         return Lock(self._handle, Names((name,)), blocking, blocking_timeout, options)
@@ -216,7 +216,7 @@ class Cluster:
 
         The subtree `src` covers the name `src`, and all names that begin with `src/`. The lock holds nothing while it
         waits, so programs that hold one such lock at a time can't deadlock. The options are those of `lock`, but an
-        acquire raises `Rejected` for `permits`, `lock_delay`, `once_per` and `yield_to`, which belong to one name.
+        acquire raises `Rejected` for `permits`, `lock_delay`, `cron` and `yield_to`, which belong to one name.
         """
         checked = Names.of(names, subtrees)
         return self.lock(checked.first, **options)._with_names(checked)
@@ -228,7 +228,7 @@ class Cluster:
     def lock_any(self, names: str | Iterable[str], **options: Unpack[_LockOptions]) -> Lock:
         """A lock on the first free one of the names, or else on the first that becomes free. `Lease.name` says which.
 
-        The options are those of `lock`, but an acquire raises `Rejected` for `once_per`.
+        The options are those of `lock`, but an acquire raises `Rejected` for `cron`.
         """
         checked = Names.of(names, is_any=True)
         return self.lock(checked.first, **options)._with_names(checked)
@@ -243,6 +243,9 @@ class Cluster:
         After a loss, a return or an exception, the loop releases the lease, and queues again. It logs an exception,
         and then pauses for 1 to 30 seconds, so that another replica takes over. A close recalls the work, and waits 10
         seconds for it. If the cluster refuses the request for good, the loop logs that and ends, and `wait` raises it.
+
+        With `cron`, the work runs once in each slot of the schedule, in one of the replicas, and `lease.slot` says for
+        which. After an outage or a long run, only the latest slot runs late. Each missed or failed slot is logged.
         """
         check_work(work)
         self._background.start_singleton(self.lock(name, **options), work)

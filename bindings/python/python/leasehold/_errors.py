@@ -27,11 +27,15 @@ class NotAcquired(NothingHappened):
 
 
 class AlreadyRan(NotAcquired):
-    """The job runs once per period (`once_per`), and has run in this period or runs now."""
+    """The scheduled job (`cron`) has run in this slot, or runs now."""
 
 
 class AlreadyFailed(AlreadyRan):
-    """The job's run of this period has failed, so its work is not done. Only `retry_failed=True` repeats it."""
+    """The job's run of this slot has failed, so its work is not done. Only `retry_failed=True` repeats it."""
+
+
+class SlotMissed(NothingHappened):
+    """The slot of a scheduled job ended during the wait, began before the cluster, or is behind another schedule's."""
 
 
 class Cancelled(NothingHappened):

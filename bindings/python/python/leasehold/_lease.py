@@ -6,8 +6,10 @@ import asyncio
 import sys
 from collections.abc import Generator
 from contextlib import AbstractContextManager, nullcontext, suppress
+from datetime import datetime, timedelta, timezone
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from . import _block_threads, _events, _held_leases, _native
 from ._arguments import Duration, timeout_seconds
@@ -67,6 +69,21 @@ class Lease:
         return self._native.token
 
     @property
+    def slot(self) -> datetime | None:
+        """With `cron`: the time of the schedule that this run is for, in its zone, also if the run begins late."""
+        if self._native.slot is None:
+            return None
+        seconds, offset, zone = self._native.slot
+        slot = datetime.fromtimestamp(seconds, timezone(timedelta(seconds=offset), zone))
+
+        # The library has its own data of the zones. Python's may be missing, or differ.
+        try:
+            in_zone = slot.astimezone(ZoneInfo(zone))
+        except ZoneInfoNotFoundError:
+            return slot
+        return in_zone if in_zone.utcoffset() == slot.utcoffset() else slot
+
+    @property
     def ttl(self) -> float:
         """How long the lease lives without a renewal, in seconds."""
         return self._native.ttl
@@ -113,7 +130,7 @@ class Lease:
     def release(self, exit_code: int | None = None) -> None:
         """Releases the lease, and waits until the name is free or the next waiter has it.
 
-        `exit_code` is the result of a job that runs once per period: 0 means success. A shard has failed with any
+        `exit_code` is the result of a scheduled job: 0 means success. A shard has failed with any
         other code. By default, the job has failed if an exception is being handled, other than one that was at the
         acquire. So a release in `finally` records what `with` would record.
 

@@ -130,8 +130,8 @@ class Lock:
 
         Returns `None` if the name did not become free within `blocking_timeout` seconds, or if `blocking` is false
         and the name is not free now. The arguments replace those of the lock; `math.inf` is no limit. With
-        `once_per`, it also returns `None` if the job has run in this period, but raises `AlreadyFailed` if that run
-        has failed.
+        `cron`, it also returns `None` if the job has run in this slot, but raises `AlreadyFailed` if that run has
+        failed, and `SlotMissed` if the slot can't run.
 
         With a positive timeout, the call ends at most a second after it, also if `blocking` is false or the cluster
         doesn't answer. A free name is granted with any timeout, if the cluster answers in that time. Zero is the same
@@ -140,7 +140,7 @@ class Lock:
         The lease is held until you call its `release` or leave `with lease:`. After a close of the agent or client, it
         expires. If nothing refers to the lease after its thread or task has ended, it stays held, with a warning.
 
-        For a type checker, the result is a `Lease`. With `blocking=False`, `blocking_timeout` or `once_per`, and for a
+        For a type checker, the result is a `Lease`. With `blocking=False`, `blocking_timeout` or `cron`, and for a
         variable that is annotated as `Lock`, it is `Lease | None`.
         """
         self._note_use()

@@ -27,7 +27,7 @@ class _LeaseOptions(_CampaignOptions, total=False):
     lock_delay: Duration
     renew: bool
     retry_failed: bool
-    accept_repeats: bool
+    timezone: str | None
     program: str | None
 
 
@@ -36,7 +36,7 @@ class _LockOptions(_LeaseOptions, total=False):
 
     blocking: bool
     blocking_timeout: Duration | None
-    once_per: Duration | None
+    cron: str | None
 
 
 class _BlockingOptions(_LeaseOptions, total=False):
@@ -44,4 +44,4 @@ class _BlockingOptions(_LeaseOptions, total=False):
 
     blocking: Literal[True]
     blocking_timeout: None
-    once_per: None
+    cron: None

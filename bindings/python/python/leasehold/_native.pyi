@@ -26,6 +26,7 @@ class Lease:
     names: list[str]
     subtrees: list[str]
     shard_index: int | None
+    slot: tuple[int, int, str] | None
     has_watchdog: bool
     is_given_up: bool
     def check(self) -> None: ...

@@ -231,7 +231,7 @@ pub(crate) struct AgentArgs {
     memory_ttl_max: Option<Duration>,
     /// Dangerous: skip the bootstrap wait
     ///
-    /// You vouch that no lease of an earlier cluster is held whenever this agent forms a new one. For tests; needs --data-dir
+    /// You vouch that no lease of an earlier cluster is held whenever this agent forms a new one, which may repeat a job's slot. For tests; needs --data-dir
     #[arg(long, help_heading = LEASES, hide_short_help = true)]
     pub(crate) danger_holders_gone: bool,
     /// Timeouts of the cluster

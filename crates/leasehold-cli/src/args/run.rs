@@ -11,7 +11,7 @@ pub(super) const HELP: &str = "\
 Several names: `leasehold run a b --subtree src -- COMMAND` takes one lease with
 one token on all of them, up to 1024. It holds none of them while it waits, so
 such commands can't deadlock unless they are nested. A set can be --shared; it
-can't have --permits, --lock-delay or --once-per. LEASEHOLD_NAMES lists the
+can't have --permits, --lock-delay or --cron. LEASEHOLD_NAMES lists the
 names, sorted and one per line, without the names that are in a subtree.
 LEASEHOLD_SUBTREES lists the roots, and LEASEHOLD_NAME is the first name or root
 in sorted order. With --any, `run` takes only one of the names, and the command
@@ -55,39 +55,29 @@ lease is lost, and queues again. It pauses for 1 s first, and after failures in
 a row for up to 30 s, so that another host takes over. SIGTERM or Ctrl-C ends
 the command and the loop. So does a refusal, or a command that can't be started.
 
-Once per period: let cron start `leasehold run nightly --once-per 24h -- JOB` on
-every host. One of them runs the job. The others exit with code 0 and print
-nothing, except on a terminal. `leasehold holder nightly` shows the last run.
-A run fails if its exit code isn't 0, if the job is missing on that host, or if
-the host dies. A failed run counts for its period: a later start runs nothing,
-says why, and exits with 79. With --retry-failed, hosts that try during the run
-wait for its result, and one of them repeats a failed run. A `run` without
---once-per doesn't count for the period. The cluster remembers the last run of
-up to 10,000 jobs, for ten periods after its end. Unless most voters have data
-directories, it refuses the job, or needs --accept-repeats.
+Scheduled jobs: let cron start `leasehold run nightly --cron '0 2 * * *' -- JOB`
+on every host, with the same schedule and zone as in the crontab. A slot lasts
+from one time of the schedule to the next, and runs at most once, also if all
+agents restart without data directories. `run` asks for the slot in which it was
+started. In the last 5 s of a slot, or its last tenth if that is shorter, it
+waits for the next one. The command finds the slot's time in LEASEHOLD_SLOT.
+  - One host runs the job. The others exit with 0, and print nothing, except on
+    a terminal. `leasehold holder nightly` shows the last run.
+  - A run fails if its exit code isn't 0, if the job is missing on that host, or
+    if the host dies. A later start in that slot runs nothing, says why, and
+    exits with 79. With --retry-failed, hosts that try during the run wait for
+    its result, and one of them repeats a failed run.
+  - A slot is missed if it ends while `run` waits for the cluster or an earlier
+    run, if it began before the cluster was formed or recovered, or if another
+    schedule has run under the same name since its start. `run` says so, and
+    exits with 79.
+  - With --loop, `run` needs no crontab: it waits for each slot, and reports
+    those that are missed or have failed.
+  - A `run` without --cron doesn't count for the slot.
 
-Ticks: a tick is the moment at which `run` is started. The tick decides whether
-the job is due, however long `run` then waits, so a delayed run doesn't cost the
-next run. A tick is due after 90 % of the last run's period, and at least half a
-period after that run's tick.
-  - If a run takes longer than the period, each tick that comes meanwhile waits,
-    and then runs once. --no-wait skips those ticks instead.
-  - After an outage of several periods, the hosts get through in any order. A
-    tick that is older than the last run's tick doesn't run.
-  - If cron starts one tick late, by less than half a period, the next punctual
-    tick still runs. Two equally late ticks in a row count as a new schedule.
-  - The leader's wall clock measures the periods. The clocks of hosts and agents
-    may differ by a tenth of the period. If a new leader's clock is wrong by
-    more, each job may run once too early, or be skipped for one period.
-
-Summer time: periods are in real time, and cron usually goes by local time. When
-summer time begins, one gap between ticks is an hour shorter. With a period of
-more than 10 h, the job still runs; with a shorter period, that tick is skipped.
-When summer time ends, no tick is lost, and a daily job that cron starts twice
-runs once. An hourly job is not affected. `run` prints \"this run is skipped\",
-and exits with 0, for a tick that isn't due but is about half a period or more
-after the last run's tick. After two other refused ticks since that run, `run`
-stays silent: it assumes that you start it more often on purpose.
+Summer time: a fixed time such as `30 2 * * *` runs once on the days when the
+clocks change: after the missing hour, or in the first of the two. A time with
+* or / in its hour or minute goes on by the clock.
 
 Loss of the lease: if the lease can't be renewed, the command and all its
 descendants get SIGTERM, and SIGKILL after the grace period (--grace), both
@@ -160,11 +150,11 @@ event and name (for a set, the first in sorted order).
   failed, note    detail
 
 Exit codes: the command's own; 0 if another host runs the job, or has run it in
-this period (--once-per); 79 if that run has failed; 128 plus the signal's
-number if a signal ended it; 69 if the cluster didn't answer; 75 if the lease
-was not acquired in time; 76 if it was lost, or if a process couldn't be killed;
-126 if the command can't be executed; 127 if it was not found; 2 for a wrong
-command line; 1 for other errors.
+this slot (--cron); 79 if that run has failed, or the slot is missed; 128 plus
+the signal's number if a signal ended it; 69 if the cluster didn't answer; 75 if
+the lease was not acquired in time; 76 if it was lost, or if a process couldn't
+be killed; 126 if the command can't be executed; 127 if it was not found; 2 for
+a wrong command line; 1 for other errors.
 
 Example:
   leasehold run orders --wait 30s --connect app:7100 -- \\
@@ -208,27 +198,25 @@ pub(crate) struct RunArgs {
     /// For a command that must always run on one of the hosts
     #[arg(long = "loop", conflicts_with_all = ["wait", "no_wait", "leave_running"], help_heading = SCHEDULE)]
     pub(crate) repeats: bool,
-    /// Run once per period, on one of the hosts
+    /// Run each slot of this schedule on one host
     ///
-    /// For a job such as a nightly backup, which all hosts try to run
-    #[arg(
-        long,
-        value_parser = parse_duration,
-        value_name = "DURATION",
-        conflicts_with_all = ["shared", "permits"],
-        help_heading = SCHEDULE
-    )]
-    pub(crate) once_per: Option<Duration>,
-    /// With --once-per: repeat a failed run
+    /// Five fields as in a crontab, or six with the second first
+    #[arg(long, value_name = "SCHEDULE", conflicts_with_all = ["shared", "permits"], help_heading = SCHEDULE)]
+    pub(crate) cron: Option<String>,
+    /// With --cron: its time zone [default: UTC]
     ///
-    /// If the last run failed, the job runs again in the same period
-    #[arg(long, requires = "once_per", help_heading = SCHEDULE)]
+    /// An IANA name, such as Europe/Berlin
+    #[arg(long, value_name = "ZONE", requires = "cron", help_heading = SCHEDULE)]
+    pub(crate) timezone: Option<String>,
+    /// With --cron: repeat a failed run
+    ///
+    /// If the run of the slot failed, the job runs again in that slot
+    #[arg(long, requires = "cron", help_heading = SCHEDULE)]
     pub(crate) retry_failed: bool,
-    /// With --once-per: accept a cluster in memory
-    ///
-    /// If most of its agents restart at once, the job can run again in the same period
-    #[arg(long, requires = "once_per", help_heading = SCHEDULE)]
-    pub(crate) accept_repeats: bool,
+    #[arg(long, value_parser = refuse_period, value_name = "DURATION", hide = true)]
+    once_per: Option<Duration>,
+    #[arg(long, value_parser = refuse_period, num_args = 0, default_missing_value = "true", hide = true)]
+    accept_repeats: Option<Duration>,
 
     /// How long the lease outlives a crash
     ///
@@ -307,4 +295,9 @@ pub(crate) struct RunArgs {
     /// The command and its arguments
     #[arg(last = true, required = true, value_name = "COMMAND")]
     pub(crate) command: Vec<OsString>,
+}
+
+fn refuse_period(_: &str) -> Result<Duration, &'static str> {
+    Err("--once-per and --accept-repeats are gone; give the job's schedule and its zone instead, as in \
+         --cron '0 2 * * *' --timezone Europe/Berlin")
 }

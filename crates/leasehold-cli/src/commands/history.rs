@@ -28,7 +28,7 @@ seen_by (the agent that saw an event that is not in the log), set (as in
   granted             token
   ended               token, how (released, cancelled, expired, transferred or
                       revoked), cause (of an expiry: process_ended or silent),
-                      by, reason, exit_code (of `run --once-per`)
+                      by, reason, exit_code (of `run --cron`)
   queued
   left_queue          how (gave_up, expired, already_ran or out_of_tokens),
                       cause

@@ -30,9 +30,9 @@ silent for more than half of its ttl, and if it has a watchdog, with which
 
 Fields of --json: name, held, holders and waiters (their numbers), held_by and
 queue (lists), lock_delay (null, or agent, token and delay_ms), last_run (of a
-job that runs once per period: null, or agent, node, token, started, duration_ms
-and exit_code, which are null while it runs, period_ms and next, the time at
-which the next run can start). Each holder has
+scheduled job: null, or agent, node, token, started, duration_ms and exit_code,
+which are null while it runs, and the start, length and end of its slot as slot,
+period_ms and next). Each holder has
 agent, node, token, since, ttl_ms, expires_in_ms, watchdog, mode, permits,
 revoked, metadata and set (as in `leases`); the first holder's fields are also
 at the top level. Each waiter has position (1 is next), agent, node, mode,

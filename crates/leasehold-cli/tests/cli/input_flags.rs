@@ -130,8 +130,6 @@ fn refused_option_names_the_cause_that_applies() {
     for (output, cause, other_cause) in [
         (run(&["--lock-delay", "25h"]), "too long", "mode"),
         (run(&["--lock-delay", "1s", "--shared"]), "mode shared", "at most"),
-        (run(&["--once-per", "0"]), "too short", "mode"),
-        (run(&["--once-per", "100y"]), "too long", "mode"),
         (revoke("disk full\nsee ticket"), "line break", "bytes"),
         (revoke(&"x".repeat(513)), "513 bytes", "control"),
     ] {

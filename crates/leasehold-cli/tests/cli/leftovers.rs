@@ -75,7 +75,8 @@ fn process_outside_the_job_is_named_and_lives_on() {
 #[test]
 fn leftover_that_outlasts_the_limit_is_ended_and_fails_the_run() {
     let agent = SingleAgent::start(LONG_TTL);
-    let (run, leftover) = start(&agent, &["--linger", "500ms", "--once-per", "1h"], LEAVES_SLEEP);
+    let (run, leftover) =
+        start(&agent, &["--linger", "500ms", "--cron", &crate::schedule::daily_from_now()], LEAVES_SLEEP);
     run.wait().assert(1, &[&format!("\"sleep\" ({})", leftover.0), "--linger"]);
     assert!(!is_alive(leftover.0));
 

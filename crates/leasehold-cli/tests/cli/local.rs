@@ -91,7 +91,7 @@ fn server_keeps_nothing_of_its_starter_and_ends_when_idle_with_its_data_kept() {
     let machine = Machine::new();
     let mut shell = command("sh");
     shell.args(["-c", "exec \"$0\" \"$@\" 7>&1", env!("CARGO_BIN_EXE_leasehold")]);
-    shell.args(["run", "--local", "--once-per", "1h", "job"]).args(PRINT_TOKEN);
+    shell.args(["run", "--local", "--cron", "@yearly", "job"]).args(PRINT_TOKEN);
     // This returns only when no process has the pipes open.
     let first = shell.env("LEASEHOLD_LOCAL_DIR", machine.directory()).stdin(Stdio::null()).output().unwrap();
     let first: u64 =
@@ -105,7 +105,7 @@ fn server_keeps_nothing_of_its_starter_and_ends_when_idle_with_its_data_kept() {
     }
     wait_for("the end of the idle server", || (!is_alive(server)).then_some(()));
 
-    let again = machine.try_run(&["--once-per", "1h", "job"]);
+    let again = machine.try_run(&["--cron", "@yearly", "job"]);
     assert_eq!((again.code, &*again.stdout), (0, ""), "{again:?}");
     assert!(token(&machine.try_run(&["other"])) > first);
 }

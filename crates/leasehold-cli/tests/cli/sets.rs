@@ -191,13 +191,13 @@ fn flags_that_make_no_sense_for_the_names_are_refused_without_a_cluster() {
     for (request, expected) in [
         ("a b --permits 2", "permits are counted for one name"),
         ("--subtree a --lock-delay 1s", "a lock delay reserves one name"),
-        ("a b --once-per 1d", "--once-per needs one single name"),
-        ("a b --any --once-per 1d", "--once-per needs one single name"),
+        ("a b --cron @daily", "--cron needs one single name"),
+        ("a b --any --cron @daily", "--cron needs one single name"),
         ("a --any --subtree b", "--any can't be used with --subtree"),
         ("--subtree /", "--subtree needs a name"),
         ("--any", "no lease is given"),
         // These are accepted.
-        ("a a --once-per 1d", "no cluster is given"),
+        ("a a --cron @daily", "no cluster is given"),
         ("a b --any --permits 2", "no cluster is given"),
     ] {
         let line = format!("run {request} -- true");

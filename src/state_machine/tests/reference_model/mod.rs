@@ -362,13 +362,13 @@ impl ReferenceModel {
     pub(super) fn apply(&mut self, index: u64, term: u64, entry: &Entry, out: &mut Vec<Event>) -> Outcome {
         let wall = entry.wall_unix_ms;
         match &entry.command {
-            Command::Bootstrap { tokens_above } if self.last_token.is_some() => {
+            Command::Bootstrap { tokens_above, .. } if self.last_token.is_some() => {
                 if self.version >= 6 && self.last_token < Some(tokens_above.get()) {
                     self.last_token = Some(tokens_above.get());
                 }
                 Outcome::AlreadyBootstrapped
             }
-            Command::Bootstrap { tokens_above } => {
+            Command::Bootstrap { tokens_above, .. } => {
                 self.last_token = Some(tokens_above.get());
                 out.push(Event::Bootstrapped { tokens_above: *tokens_above });
                 Outcome::Bootstrapped

@@ -1,4 +1,4 @@
-//! Jobs that run once per period.
+//! Jobs with ticks.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use chrono::{DateTime, Utc};
 
 use super::{super::*, ModelLease, ReferenceModel};
 
-/// A run of a job that runs once per period.
+/// A run of a job.
 #[derive(Debug, Clone)]
 pub(super) struct ModelRun {
     pub(super) name: Name,
@@ -109,6 +109,7 @@ impl ReferenceModel {
             duration: run.duration.map(Duration::from_millis),
             exit_code: run.exit_code,
             period: Duration::from_millis(run.period_ms),
+            slot: None,
             next,
         })
     }

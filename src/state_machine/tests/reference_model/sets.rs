@@ -89,6 +89,7 @@ impl ReferenceModel {
             waiter_ahead: None,
             watchdog: lease.watchdog,
             expires_in: None,
+            slot: None,
         }
     }
 

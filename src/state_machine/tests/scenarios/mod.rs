@@ -4,6 +4,7 @@ mod diagnosis;
 mod runs;
 mod sets;
 mod sharing;
+mod slots;
 mod sweeps;
 mod tokens;
 
@@ -85,7 +86,10 @@ impl Scenario {
     fn with_limits(limits: TableLimits) -> Self {
         let mut scenario = Self { table: LeaseTable::with_limits(limits), index: 0, events: vec![] };
         assert_eq!(
-            scenario.apply(Command::Bootstrap { tokens_above: Token::new(FIRST_TOKEN) }),
+            scenario.apply(Command::Bootstrap {
+                tokens_above: Token::new(FIRST_TOKEN),
+                has_no_predecessor: false
+            }),
             Outcome::Bootstrapped
         );
         scenario
@@ -365,7 +369,7 @@ fn tokens_increase_over_all_names_and_after_a_second_bootstrap() {
     let mut scenario = Scenario::with_queue(1);
     let users = Acquire { name: name("users"), ..acquire(2) };
     assert_eq!(scenario.apply(Command::Acquire(users)), Outcome::Granted { token: token(2) });
-    let bootstrap = Command::Bootstrap { tokens_above: Token::new(0) };
+    let bootstrap = Command::Bootstrap { tokens_above: Token::new(0), has_no_predecessor: false };
     assert_eq!(scenario.apply(bootstrap), Outcome::AlreadyBootstrapped);
     scenario.release(1);
     assert_eq!(scenario.acquire(3), Outcome::Granted { token: token(3) });
@@ -375,14 +379,14 @@ fn tokens_increase_over_all_names_and_after_a_second_bootstrap() {
 fn acquire_before_the_bootstrap_is_refused_for_good() {
     let mut scenario = Scenario { table: LeaseTable::new(), index: 0, events: vec![] };
     assert_eq!(scenario.acquire(1), Outcome::Refused(CommandError::NotBootstrapped));
-    scenario.apply(Command::Bootstrap { tokens_above: Token::new(FIRST_TOKEN) });
+    scenario.apply(Command::Bootstrap { tokens_above: Token::new(FIRST_TOKEN), has_no_predecessor: false });
     assert_eq!(scenario.acquire(1), Outcome::AlreadyEnded { state: FinalState::Refused });
 }
 
 #[test]
 fn waiters_leave_the_queue_when_the_tokens_run_out() {
     let mut scenario = Scenario { table: LeaseTable::new(), index: 0, events: vec![] };
-    scenario.apply(Command::Bootstrap { tokens_above: Token::new(u64::MAX - 1) });
+    scenario.apply(Command::Bootstrap { tokens_above: Token::new(u64::MAX - 1), has_no_predecessor: false });
     (1..=3).for_each(|n| _ = scenario.acquire(n));
     let outcome = scenario.apply(transfer(1, TransferTo::First, 1));
     assert_eq!(outcome, Outcome::Refused(CommandError::OutOfTokens));

@@ -1,4 +1,4 @@
-//! Jobs that run once per period.
+//! Jobs with ticks, as in old logs and from the clients of release 0.2.0.
 
 use std::time::Duration;
 
@@ -21,27 +21,27 @@ fn run_again(n: u128) -> Acquire {
 }
 
 impl Scenario {
-    fn acquire_at(&mut self, at: u64, acquire: Acquire) -> Outcome {
+    pub(super) fn acquire_at(&mut self, at: u64, acquire: Acquire) -> Outcome {
         self.apply_at(at, Command::Acquire(acquire))
     }
 
-    fn end_run_at(&mut self, at: u64, n: u128, exit_code: Option<i32>) {
+    pub(super) fn end_run_at(&mut self, at: u64, n: u128, exit_code: Option<i32>) {
         let released = self.apply_at(at, Command::Release { lease_id: id(n), exit_code });
         assert_eq!(released, Outcome::Released);
     }
 
-    fn last_run(&self) -> RunInfo {
+    pub(super) fn last_run(&self) -> RunInfo {
         self.table.last_run(&name("orders")).unwrap()
     }
 }
 
 #[track_caller]
-fn assert_ran(outcome: &Outcome, n: u128) {
+pub(super) fn assert_ran(outcome: &Outcome, n: u128) {
     assert!(matches!(outcome, Outcome::AlreadyRan(run) if run.agent == agent(n)), "{outcome:?}");
 }
 
 #[track_caller]
-fn assert_granted(outcome: &Outcome) {
+pub(super) fn assert_granted(outcome: &Outcome) {
     assert!(matches!(outcome, Outcome::Granted { .. }), "{outcome:?}");
 }
 

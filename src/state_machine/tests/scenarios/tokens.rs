@@ -7,7 +7,7 @@ fn tokens_grow_as_doubles_from_format_7_on() {
     let first = Token::floor_at(1_800_000_000_000);
     let mut scenario =
         Scenario { table: LeaseTable::with_limits(TableLimits::default()), index: 0, events: vec![] };
-    scenario.apply(Command::Bootstrap { tokens_above: first });
+    scenario.apply(Command::Bootstrap { tokens_above: first, has_no_predecessor: false });
 
     let mut steps = Vec::new();
     for (n, version) in [(1, 6), (2, 6), (3, 7), (4, 7)] {

@@ -16,7 +16,6 @@ use super::{
     queue::report_queue,
     reporter::Reporter,
     request::{RequestedNames, mode},
-    skipped_tick,
     time_limit::TimeLimit,
 };
 use crate::{
@@ -73,15 +72,11 @@ fn no_answer(limit: TimeLimit) -> CliError {
 
 /// Why there is no lease.
 pub(super) enum NotAcquired {
-    /// `skipped` is a message if no other host runs the job for this tick.
-    AlreadyRan {
-        run: Box<RunInfo>,
-        skipped: Option<String>,
-    },
+    AlreadyRan(Box<RunInfo>),
     Failed(CliError),
 }
 
-/// Acquires the lease. The limit begins at the start of this program: with `--once-per`, the tick of the schedule.
+/// Acquires the lease. The limit begins at the start of this program.
 pub(super) async fn acquire(
     client: &Client,
     requested: &RequestedNames,
@@ -93,7 +88,7 @@ pub(super) async fn acquire(
 ) -> Result<Lease, NotAcquired> {
     let queued = Arc::new(Notify::new());
     let deadlock = nesting.deadlock(client, requested, mode(args), queued.clone(), reporter);
-    let request = requested.request(client, args, &nesting.program).late_by(limit.elapsed());
+    let request = requested.request(client, args, &nesting.program);
     // Zero would mean another call, with a timeout of its own.
     let request = match limit.left() {
         Some(left) => request.wait_at_most(left.max(Duration::from_millis(1))),
@@ -102,11 +97,7 @@ pub(super) async fn acquire(
     let request = request.on_wait(move |_| queued.notify_one());
     let error = match select2(send(request, client, requested, args, terms, reporter), deadlock).await {
         Either::First(Ok(lease)) => return Ok(lease),
-        Either::First(Err(AcquireError::AlreadyRan { run, .. })) => {
-            let period = args.once_per.unwrap_or(run.period);
-            let skipped = skipped_tick::message(client, &requested.first, &run, period, limit).await;
-            return Err(NotAcquired::AlreadyRan { run, skipped });
-        }
+        Either::First(Err(AcquireError::AlreadyRan { run, .. })) => return Err(NotAcquired::AlreadyRan(run)),
         Either::First(Err(AcquireError::TimedOut { name, within })) => {
             AcquireError::TimedOut { name, within: limit.wait.unwrap_or(within) }
         }
@@ -161,7 +152,7 @@ async fn send(
     });
     let queue = async {
         // cron would send a mail from each host that waits for the result of another one.
-        if args.once_per.is_some() && !reporter.shows_changes() {
+        if args.cron.is_some() && !reporter.shows_changes() {
             return pending().await;
         }
         report_queue(client, requested, reporter).await

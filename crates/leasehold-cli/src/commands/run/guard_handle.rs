@@ -101,6 +101,11 @@ impl GuardHandle {
                 .env("LEASEHOLD_NAMES", lines(&lease.names()))
                 .env("LEASEHOLD_SUBTREES", lines(&lease.subtrees()))
                 .envs(variables)
+                .envs(
+                    lease
+                        .slot()
+                        .map(|slot| ("LEASEHOLD_SLOT", slot.strftime("%Y-%m-%dT%H:%M:%S%:z").to_string())),
+                )
                 .env("LEASEHOLD_TOKEN", lease.token().to_string())
                 .env("LEASEHOLD_LEASE_ID", lease.id().reveal())
                 .process_group(0)

@@ -32,7 +32,6 @@
 //! | `acquire.rs`, `queue.rs` | connects, acquires the lease, and reports the position in the queue |
 //! | `time_limit.rs` | `--wait`, for all steps before the command |
 //! | `nesting.rs` | the `run`s around this one, and whether it could only wait for them |
-//! | `skipped_tick.rs` | notices that `--once-per` costs the job a run |
 //! | `supervisor.rs` | supervises the command while the lease is held |
 //! | `revocation.rs` | notices a revocation at once |
 //! | `exit.rs` | ends `run` with an exit code, or by a signal |
@@ -57,7 +56,6 @@ mod queue;
 mod reporter;
 mod request;
 mod revocation;
-mod skipped_tick;
 mod supervisor;
 mod terminal;
 mod time_limit;
@@ -93,7 +91,7 @@ use self::{
 };
 use crate::{
     args::{RunArgs, SignalTarget},
-    error::{COMMAND_NOT_FOUND, CliError, LEASE_LOST, NOT_EXECUTABLE, PERIOD_FAILED, describe_error},
+    error::{COMMAND_NOT_FOUND, CliError, LEASE_LOST, NOT_EXECUTABLE, SLOT_FAILED, describe_error},
     runtime::{self, Either, select2},
     signals::Signals,
     standard_error,
@@ -135,6 +133,10 @@ async fn acquire_and_run(mut args: RunArgs, reporter: &Reporter) -> Result<Exit,
     // Check the arguments before connecting.
     let requested = RequestedNames::new(&args)?;
     reporter.set_subject(&requested);
+    if args.cron.is_some() {
+        let (is_json, name) = (args.json, requested.first.clone());
+        crate::log::init_for_jobs(move |warning| Reporter::new(is_json, name.as_str()).note(warning));
+    }
     let outer_program = nesting::outer_program()?;
     if args.ttl.is_some_and(|ttl| ttl.is_zero()) {
         return Err(CliError::usage("a ttl of 0 is too short").help("try --ttl 10s, or leave --ttl out"));
@@ -164,19 +166,19 @@ async fn acquire_and_run(mut args: RunArgs, reporter: &Reporter) -> Result<Exit,
                 let (result, is_final) =
                     run_and_release(&client, lease, &nesting, &args, &mut signals, reporter).await;
                 if args.repeats && !is_final {
-                    end_term(result, &mut terms, reporter);
+                    end_term(result, &args, &mut terms, reporter);
                     continue;
                 }
                 result
             }
-            Either::First(Err(NotAcquired::AlreadyRan { run, skipped })) => {
-                reporter.already_ran(&run, skipped.as_deref());
+            Either::First(Err(NotAcquired::AlreadyRan(run))) => {
+                reporter.already_ran(&run);
 
                 // A supervisor that starts a failed job again must not see a success. Any other skip is no failure: cron
                 // would send a mail for each one.
                 if run.has_failed() {
                     let error = AcquireError::AlreadyRan { name: requested.first.clone(), run };
-                    Err(CliError::with_exit_code(PERIOD_FAILED, error))
+                    Err(CliError::with_exit_code(SLOT_FAILED, error))
                 } else {
                     Ok(Exit::Code(0))
                 }
@@ -194,7 +196,7 @@ async fn acquire_and_run(mut args: RunArgs, reporter: &Reporter) -> Result<Exit,
 }
 
 /// Reports a command of `--loop` that has failed, and notes the pause before the next one.
-fn end_term(result: Result<Exit, CliError>, terms: &mut Terms, reporter: &Reporter) {
+fn end_term(result: Result<Exit, CliError>, args: &RunArgs, terms: &mut Terms, reporter: &Reporter) {
     let failure = match result {
         Ok(Exit::Code(0)) => {
             terms.end(TermEnd::Returned);
@@ -206,6 +208,9 @@ fn end_term(result: Result<Exit, CliError>, terms: &mut Terms, reporter: &Report
         Err(error) => error.message().to_owned(),
     };
     let pause = terms.end(TermEnd::Failed);
+    if args.cron.is_some() && !args.retry_failed {
+        return reporter.note(&format!("{failure}; waiting for the next slot"));
+    }
     reporter.note(&format!("{failure}; queuing again in {pause:?}"));
 }
 

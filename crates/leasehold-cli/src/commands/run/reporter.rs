@@ -121,15 +121,11 @@ impl Reporter {
         self.report_error(event, error);
     }
 
-    /// The command runs once per period, and this host has nothing to do. Without a terminal, this is silent, unless no
-    /// host has: then `skipped` says so.
-    pub(super) fn already_ran(&self, run: &RunInfo, skipped: Option<&str>) {
-        if let Some(message) = skipped {
-            self.note(message);
-        }
+    /// Another host has the slot of the job. Without a terminal, this is silent.
+    pub(super) fn already_ran(&self, run: &RunInfo) {
         if self.json {
             self.write_event(Kind::Message, "already_ran", json!({ "last_run": http::json::run(run) }));
-        } else if self.is_terminal && skipped.is_none() && !run.has_failed() {
+        } else if self.is_terminal && !run.has_failed() {
             self.note(&format!("{:?} {run}", self.name.borrow()));
         }
     }

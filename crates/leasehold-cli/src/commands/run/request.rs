@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, fmt};
 use leasehold::{
     Client,
     diagnostics::Diagnostic,
-    leases::{LeaseRequest, Mode, Name},
+    leases::{LeaseRequest, Mode, Name, Schedule, Slot},
 };
 
 use crate::{args::RunArgs, error::CliError};
@@ -21,6 +21,8 @@ pub(super) struct RequestedNames {
     pub(super) is_any: bool,
     /// The name that stands for all of them in reports.
     pub(super) first: Name,
+    /// With `--cron`: the slot in which `run` was started.
+    slot: Option<Slot>,
 }
 
 impl RequestedNames {
@@ -41,7 +43,9 @@ impl RequestedNames {
                 CliError::usage("no lease is given").help("write at least one NAME or --subtree before --")
             );
         };
-        let requested = Self { names, subtrees, is_any: args.any, first };
+        let due_slot = |expression| Schedule::new(expression, args.timezone.as_deref())?.due_slot();
+        let slot = args.cron.as_deref().map(due_slot).transpose().map_err(CliError::usage)?;
+        let requested = Self { names, subtrees, is_any: args.any, first, slot };
         match requested.refusal(args) {
             Some(reason) => Err(CliError::usage(reason)),
             None => Ok(requested),
@@ -52,14 +56,14 @@ impl RequestedNames {
     fn refusal(&self, args: &RunArgs) -> Option<Diagnostic> {
         if self.is_plain() {
             None
-        } else if args.once_per.is_some() {
+        } else if args.cron.is_some() {
             Some(
                 Diagnostic::of(
-                    "--once-per needs one single name, because the cluster remembers the last run under \
+                    "--cron needs one single name, because the cluster remembers the last run under \
                      that name",
                 )
                 .help(
-                    "put this `run` inside one for the job: `leasehold run JOB --once-per 24h -- leasehold \
+                    "put this `run` inside one for the job: `leasehold run JOB --cron '0 2 * * *' -- leasehold \
                      run NAME… -- COMMAND`",
                 ),
             )
@@ -107,14 +111,17 @@ impl RequestedNames {
         if let Some(delay) = args.lock_delay {
             request = request.lock_delay(delay);
         }
-        if let Some(period) = args.once_per {
-            request = request.once_per(period);
+        if let Some(expression) = &args.cron {
+            request = request.cron(expression);
+        }
+        if let Some(zone) = &args.timezone {
+            request = request.timezone(zone);
+        }
+        if let Some(slot) = self.slot {
+            request = request.for_slot(slot);
         }
         if args.retry_failed {
             request = request.retry_failed();
-        }
-        if args.accept_repeats {
-            request = request.accept_repeats();
         }
         if let Some(text) = &args.metadata {
             request = request.metadata(text.clone());

@@ -25,7 +25,7 @@ impl TimeLimit {
         Self { started: SystemClock.now(), wait: args.wait.filter(|_| !args.no_wait) }
     }
 
-    pub(super) fn elapsed(self) -> Duration {
+    fn elapsed(self) -> Duration {
         SystemClock.now().since(self.started)
     }
 

@@ -14,7 +14,7 @@ fn each_outcome_has_its_exit_code() {
     let token = agent.json(&["holder", "held"])["token"].take();
     for (args, code) in [
         (&["holder", "free"][..], 0),
-        (&["run", "job", "--once-per", "366d", "--", "true"], 0),
+        (&["run", "job", "--cron", &crate::schedule::daily_from_now(), "--", "true"], 0),
         (&["run", "a", "b", "--subtree", "c", "--", "true"], 0),
         (&["run", "held", "free", "--any", "--no-wait", "--", "true"], 0),
         (&["run", "held", "free", "--no-wait", "--", "true"], 75),

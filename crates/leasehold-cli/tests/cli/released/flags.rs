@@ -21,7 +21,7 @@ const CLIENTS: &[(&str, &str)] = &[
     ("watch orders", "json prefix=orders since=7 current"),
     (
         "run orders",
-        "json ttl=10s wait=500ms no-wait shared permits=2 lock-delay=2m once-per=1d retry-failed metadata=text \
+        "json ttl=10s wait=500ms no-wait shared permits=2 lock-delay=2m retry-failed metadata=text \
          grace=0 as=anna subtree=src any leave-running",
     ),
     #[cfg(feature = "mcp")]

@@ -115,7 +115,8 @@ fn leases_are_acquired_renewed_and_released() {
     agent.post("/v1/release", &json!({ "lease_id": id }), 204);
     assert_problem(&agent.post("/v1/renew", &json!({ "lease_id": id }), 410), "ended");
 
-    let job = |id: &str| json!({ "name": "job", "lease_id": id, "agent": "anna", "once_per_ms": 31_622_400_000_u64, "retry_failed": true, "late_ms": 0 });
+    let cron = crate::schedule::daily_from_now();
+    let job = |id: &str| json!({ "name": "job", "lease_id": id, "agent": "anna", "cron": cron, "retry_failed": true });
     for exit_code in [1, 0] {
         let id = new_lease_id();
         agent.post("/v1/acquire", &job(&id), 200);

@@ -94,8 +94,9 @@ fn events_print_their_keys() {
 #[test]
 fn job_prints_its_last_run() {
     let agent = SingleAgent::start("10s");
+    let cron = crate::schedule::daily_from_now();
     let run = |name, program| {
-        json_lines(&agent.output(&["run", name, "--json", "--once-per", "366d", "--", program]).stderr)
+        json_lines(&agent.output(&["run", name, "--json", "--cron", &cron, "--", program]).stderr)
     };
     assert_keys(event(&run("job", "true"), "released"), "name");
     let keys = "agent node token started duration_ms# exit_code# period_ms# next";

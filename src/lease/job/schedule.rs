@@ -1,0 +1,187 @@
+//! [`Schedule`]: turns a cron expression and a time zone into slots. Pure: the time is a parameter.
+
+use croner::{
+    Cron,
+    parser::{CronParser, FixedTimeRule, Year},
+};
+use jiff::{
+    Timestamp, ZonedDateTime,
+    tz::{TimeZone, TimeZoneDatabase},
+};
+
+use crate::{error::ScheduleError, runtime::clock, state_machine::Slot};
+
+/// A scheduler may fire this much too early, or by a tenth of the slot if that is less.
+const EARLY_MS_MAX: u64 = 5_000;
+
+/// A cron expression in a time zone.
+#[derive(Debug, Clone)]
+pub struct Schedule {
+    cron: Cron,
+    expression: String,
+    zone: TimeZone,
+    hash: u32,
+}
+
+impl Schedule {
+    /// The default zone is UTC.
+    ///
+    /// # Errors
+    /// [`ScheduleError`] if the expression or the zone is wrong.
+    pub fn new(expression: &str, zone: Option<&str>) -> Result<Self, ScheduleError> {
+        // With croner's default rule, `15,45 2 * * *` is skipped in spring and doubled in autumn. With a year, a schedule would end.
+        let parser =
+            CronParser::builder().fixed_time_rule(FixedTimeRule::NoWildcard).year(Year::Disallowed).build();
+        let cron = parser.parse(expression).map_err(|error| ScheduleError::Expression {
+            expression: expression.to_owned(),
+            detail: error.to_string().trim_end_matches('.').to_owned(),
+        })?;
+
+        // Never the host's data, so that all hosts with one build name the same slots.
+        let name = zone.unwrap_or("UTC");
+        let zone = TimeZoneDatabase::bundled().get(name).ok().filter(|zone| !zone.is_unknown());
+        let zone = zone.ok_or_else(|| ScheduleError::Zone { zone: name.to_owned() })?;
+
+        let words: Vec<&str> = expression.split_whitespace().chain([name]).collect();
+        let hash = crc32fast::hash(words.join(" ").to_lowercase().as_bytes());
+        Ok(Self { cron, expression: expression.to_owned(), zone, hash })
+    }
+
+    /// The slot for a single start of the job, by this machine's clock.
+    ///
+    /// # Errors
+    /// [`ScheduleError::NoTime`].
+    pub fn due_slot(&self) -> Result<Slot, ScheduleError> {
+        self.due_at(clock::wall_unix_ms())
+    }
+
+    /// The slot that contains this time, or the next one if it is about to begin.
+    fn due_at(&self, unix_ms: u64) -> Result<Slot, ScheduleError> {
+        let present = self.slot_at(unix_ms)?;
+        let is_early =
+            present.end_unix_ms.saturating_sub(unix_ms) <= EARLY_MS_MAX.min(present.length_ms() / 10);
+        if is_early { self.slot_at(present.end_unix_ms) } else { Ok(present) }
+    }
+
+    /// The slot that contains this time.
+    pub(crate) fn slot_at(&self, unix_ms: u64) -> Result<Slot, ScheduleError> {
+        let time = self.in_zone(unix_ms - unix_ms % 1_000);
+        let to_unix_ms = |found: Option<ZonedDateTime>| {
+            let unix_ms = found.and_then(|time| u64::try_from(time.timestamp().as_millisecond()).ok());
+            unix_ms.ok_or_else(|| ScheduleError::NoTime { expression: self.expression.clone() })
+        };
+        Ok(Slot {
+            start_unix_ms: to_unix_ms(self.cron.find_previous_occurrence(&time, true).ok())?,
+            end_unix_ms: to_unix_ms(self.cron.find_next_occurrence(&time, false).ok())?,
+            schedule: self.hash,
+        })
+    }
+
+    pub(crate) fn in_zone(&self, unix_ms: u64) -> ZonedDateTime {
+        let timestamp = i64::try_from(unix_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
+        timestamp.unwrap_or(Timestamp::MAX).to_zoned_datetime(self.zone.clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn unix_ms(time: &str) -> u64 {
+        time.parse::<Timestamp>().unwrap().as_millisecond() as u64
+    }
+
+    /// The local times of the slots that follow this time. Each moment of a slot must name that slot.
+    fn starts(expression: &str, zone: &str, after: &str, count: usize) -> Vec<String> {
+        let schedule = Schedule::new(expression, Some(zone)).unwrap();
+        let mut slot = schedule.slot_at(unix_ms(after)).unwrap();
+        let next = |_| {
+            let end = slot.end_unix_ms;
+            slot = schedule.slot_at(end).unwrap();
+            assert_eq!(slot.start_unix_ms, end);
+            for time in (end..slot.end_unix_ms).step_by(299_999).chain([slot.end_unix_ms - 1]) {
+                assert_eq!(
+                    schedule.slot_at(time).unwrap(),
+                    slot,
+                    "{expression} at {}",
+                    schedule.in_zone(time)
+                );
+            }
+            schedule.in_zone(end).strftime("%d %H:%M%z").to_string()
+        };
+        (0..count).map(next).collect()
+    }
+
+    #[test]
+    fn fixed_time_runs_once_at_each_change_of_time() {
+        let spring = starts("30 2 * * *", "Europe/Berlin", "2027-03-27T00:00Z", 3);
+        assert_eq!(spring, ["27 02:30+0100", "28 03:00+0200", "29 02:30+0200"]);
+        let autumn = starts("15,45 2 * * *", "Europe/Berlin", "2027-10-30T12:00Z", 3);
+        assert_eq!(autumn, ["31 02:15+0200", "31 02:45+0200", "01 02:15+0100"]);
+        let steps = starts("0 */6 * * *", "Europe/Berlin", "2027-03-27T20:00Z", 3);
+        assert_eq!(steps, ["28 00:00+0100", "28 06:00+0200", "28 12:00+0200"]);
+    }
+
+    #[test]
+    fn slots_have_neither_gaps_nor_overlaps_at_any_change_of_time() {
+        let changes = [
+            ("Europe/Berlin", "2027-03-27T22:00Z"),
+            ("Europe/Berlin", "2027-10-30T22:00Z"),
+            ("Australia/Lord_Howe", "2027-04-03T12:00Z"),
+            ("Australia/Lord_Howe", "2027-10-02T12:00Z"),
+            ("America/Santiago", "2027-04-04T00:00Z"),
+            ("America/Santiago", "2027-09-05T00:00Z"),
+        ];
+        for (zone, before) in changes {
+            for (expression, count) in [
+                ("*/20 * * * *", 24),
+                ("0 * * * *", 8),
+                ("15,45 1-3 * * *", 8),
+                ("@daily", 2),
+                ("30 23 * * *", 2),
+            ] {
+                assert_eq!(starts(expression, zone, before, count).len(), count);
+            }
+        }
+    }
+
+    #[test]
+    fn start_just_before_a_slot_names_that_slot() {
+        for (expression, time, expected) in [
+            ("0 2 * * *", "2027-01-05T01:59:54.9Z", "2027-01-04T02:00Z"),
+            ("0 2 * * *", "2027-01-05T01:59:55Z", "2027-01-05T02:00Z"),
+            ("0 2 * * *", "2027-01-05T02:00Z", "2027-01-05T02:00Z"),
+            ("*/2 * * * * *", "2027-01-05T00:00:01.7Z", "2027-01-05T00:00Z"),
+            ("*/2 * * * * *", "2027-01-05T00:00:01.8Z", "2027-01-05T00:00:02Z"),
+        ] {
+            let slot = Schedule::new(expression, None).unwrap().due_at(unix_ms(time)).unwrap();
+            assert_eq!(slot.start_unix_ms, unix_ms(expected), "{expression} at {time}");
+        }
+    }
+
+    #[test]
+    fn wrong_schedule_is_refused_with_its_cause() {
+        for (expression, zone, expected) in [
+            ("", "UTC", "empty"),
+            ("0 2 * *", "UTC", "fields"),
+            ("0 25 * * *", "UTC", "out of bounds"),
+            ("0 0 0 1 1 * 2030", "UTC", "no cron expression"),
+            ("@reboot", "UTC", "no cron expression"),
+            ("0 0 30 2 *", "UTC", "matches no time"),
+            ("0 2 * * *", "Europe/Berln", "no time zone"),
+            ("0 2 * * *", "Etc/Unknown", "no time zone"),
+            ("0 2 * * *", "", "no time zone"),
+        ] {
+            let error = Schedule::new(expression, Some(zone)).and_then(|it| it.due_slot()).unwrap_err();
+            assert!(error.to_string().contains(expected), "{expression} in {zone}: {error}");
+        }
+    }
+
+    #[test]
+    fn hash_differs_by_expression_and_zone_but_not_by_spelling() {
+        let hash = |expression, zone| Schedule::new(expression, zone).unwrap().hash;
+        assert_eq!(hash("0 2 * * MON", None), hash(" 0  2 * * mon", Some("utc")));
+        assert_ne!(hash("0 2 * * *", None), hash("0 3 * * *", None));
+        assert_ne!(hash("0 2 * * *", None), hash("0 2 * * *", Some("Europe/London")));
+    }
+}

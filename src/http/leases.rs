@@ -78,7 +78,8 @@ use crate::{
     rpc::{Call, QueueStatus, RenewRejection, RenewResult, RequestError},
     runtime,
     state_machine::{
-        Acquire, CommandError, FinalState, HolderInfo, LockDelayInfo, Outcome, Owner, Slot, SlotRequest,
+        Acquire, CommandError, FinalState, HolderInfo, LockDelayInfo, MissReason, Outcome, Owner, Slot,
+        SlotRequest,
     },
     transport::{HttpSocket, open_files},
     types::{
@@ -332,6 +333,12 @@ pub(super) async fn acquire(
     let mut keepalive = None;
     loop {
         let renewed = shared.renew_lease(node, id).await.map_err(Problem::after_an_effect)?;
+        if let Err(missed) = renewed.check_slot() {
+            // The caller has never got this grant. Without an answer, it expires.
+            Call::cancel(id).send(node, LEADER_TIMEOUT).await;
+            return Err(missed);
+        }
+
         let remaining = wait.saturating_sub(node.clock().now().since(arrived));
         if remaining.is_zero() || matches!(renewed, RenewedLease::Held { .. }) {
             return Ok(renewed.into_response(node, arrived));
@@ -359,6 +366,7 @@ pub(super) async fn renew(State(shared): State<Arc<Shared>>, body: Body) -> Resu
     let queue = shared.agent.present_node(LEADER_TIMEOUT).await?;
     let node = queue.requester();
     let renewed = shared.renew_lease(node, id).await?;
+    renewed.check_slot()?;
     Ok(renewed.into_response(node, arrived))
 }
 
@@ -449,6 +457,23 @@ impl Shared {
 }
 
 impl RenewedLease {
+    /// Refuses the run of a slot that had ended before its grant. Otherwise the waiters behind a long run would all run.
+    fn check_slot(&self) -> Result<(), Problem> {
+        match self {
+            Self::Held { name, holder, .. }
+                if let Some(slot) = holder.slot
+                    && holder.since >= slot.end() =>
+            {
+                Err(Problem::missed(AcquireError::SlotMissed {
+                    name: name.clone(),
+                    slot,
+                    reason: MissReason::Ended,
+                }))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// `arrived` is the agent's clock when the request arrived.
     fn into_response(self, node: &dyn Requester, arrived: Moment) -> Response {
         let shorten = |span| json::milliseconds(node.timing().clock_drift_max.shorten(span));

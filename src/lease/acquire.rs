@@ -38,13 +38,16 @@ use super::{
 use crate::{
     config::TtlError,
     error::{AcquireError, ScheduleError},
+    runtime,
     types::{
-        AgentName, Mode, Name, NameError, NameSet, ceil_ms, floor_ms,
+        AgentName, ClusterId, Mode, Name, NameError, NameSet, ceil_ms, floor_ms,
         limits::{LOCK_DELAY_MAX, METADATA_BYTES_MAX, TTL_MAX},
         look_alike, text,
     },
 };
 
+/// How often a client without a cluster looks whether it has one.
+const CLUSTER_POLL: Duration = Duration::from_millis(50);
 /// The remedy for an option that a `LeaseGuard` can't have.
 const USE_ACCESS: &str = "give the RaftLease to Access::read_write as WriteLease::Raft";
 
@@ -392,9 +395,26 @@ impl LeaseRequest {
         if self.job.is_scheduled() {
             return Box::pin(self.acquire_job(true)).await;
         }
+
+        self.wait_for_default_ttl().await;
         let mut on_wait = self.on_wait.take();
         let acquisition = self.validate(true)?;
         Arc::new(acquisition).run(&mut on_wait).await
+    }
+
+    /// A client that has started before its cluster learns the default ttl from that. A guess could be above the cluster's limit, which
+    /// is a refusal for good.
+    pub(super) async fn wait_for_default_ttl(&self) {
+        let LeaseContext { requester, renewer, .. } = &*self.context;
+        if self.ttl.is_some() || self.wait_at_most.is_some() || !requester.is_remote() {
+            return;
+        }
+        while requester.cluster_id() == ClusterId::NONE
+            && requester.stop_reason().is_none()
+            && !renewer.is_recalling()
+        {
+            Box::pin(runtime::sleep(CLUSTER_POLL)).await;
+        }
     }
 
     /// Acquires the lease if the name is free, and doesn't wait in the queue. [`wait_at_most`](Self::wait_at_most)

@@ -77,6 +77,29 @@ def test_coroutine_runs_in_the_loop_of_its_caller(agents, other, name):
     assert other.holder(name) is None
 
 
+def test_loop_goes_on_after_work_that_awaits_a_cancelled_task(client, name, caplog):
+    second_term = threading.Event()
+
+    async def work(lease):
+        if not caplog.records:
+            child = asyncio.create_task(asyncio.sleep(LONG))
+            child.cancel()
+            await child
+        second_term.set()
+        await lease.recalled
+
+    client.singleton(name, work)
+    assert second_term.wait(PATIENCE) and "cancelled task" in caplog.text
+
+
+def test_client_of_the_environment_says_why_it_waits_without_a_majority(leasehold_cluster, name, caplog):
+    with leasehold.from_env() as cluster:
+        leasehold_cluster.kill(0)
+        leasehold_cluster.kill(1)
+        cluster.singleton(name, print)
+        wait_until(lambda: "waiting for the cluster" in caplog.text)
+
+
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 @pytest.mark.parametrize("end", ["client.wait()", "asyncio.run(client.wait_async())"])
 def test_signal_ends_the_wait_and_hands_over(run, other, name, number, end):

@@ -14,7 +14,7 @@ use crate::{
     lease::{Renewer, Requester as _, slow_link_allowance},
     rpc::Call,
     runtime::{self, Either},
-    types::ClusterId,
+    types::{ClusterId, Name},
 };
 
 /// The pause before and after looking for another cluster.
@@ -23,9 +23,12 @@ const FOLLOW_PAUSE: Duration = Duration::from_secs(1);
 const LOOKS_PER_WAIT: u32 = 4;
 
 impl FailoverClient {
-    /// Says why a client that has begun without a cluster still has none. Ends when it has one.
+    /// Says why a client that has begun without a cluster still has none, and later why its cluster doesn't answer. An acquire without a
+    /// time limit would wait silently. Runs until it is dropped.
     pub(in crate::client) async fn report_wait_for_cluster(self: Arc<Self>) {
-        runtime::sleep(WAIT_WARNING_TIME).await;
+        if self.connection().cluster == ClusterId::NONE {
+            runtime::sleep(WAIT_WARNING_TIME).await;
+        }
         while self.connection().cluster == ClusterId::NONE {
             let time = ConnectTime { within: FOLLOW_PAUSE, allowance_max: SLOW_NETWORK_ALLOWANCE };
             match self.connector.connect(&*self.clock, time).await {
@@ -36,6 +39,19 @@ impl FailoverClient {
                 Err(error) => tracing::warn!("waiting for the cluster: {error}"),
             }
             runtime::sleep(WAIT_REPEAT_INTERVAL).await;
+        }
+
+        // Only a majority can answer a read. Any name will do, also one that this client may not read.
+        let probe = Call::holder(Name::literal("leasehold"));
+        loop {
+            let pause = match probe.send(&*self, WAIT_WARNING_TIME).await.result {
+                Err(error) if error.is_transient() => {
+                    tracing::warn!("waiting for the cluster: {error}");
+                    WAIT_REPEAT_INTERVAL
+                }
+                _ => WAIT_WARNING_TIME,
+            };
+            runtime::sleep(pause).await;
         }
     }
 

@@ -3,7 +3,7 @@
 //! Every replica asks for every slot at its start, and the first one gets it. There is no backlog: after an outage or a long run, the
 //! loop goes on with the slot under way.
 
-use std::time::Duration;
+use std::{mem::DropGuard, time::Duration};
 
 use chrono::SecondsFormat;
 
@@ -62,13 +62,24 @@ impl SlotLoop {
                 return Err(request.clone().validate(true)?.stop_error());
             }
 
+            request.wait_for_default_ttl().await;
             let slot = self.schedule.slot_at(clock::wall_unix_ms())?;
             self.log_slots_before(slot);
             let mut request = request.clone();
             request.job.slot =
                 Some(SlotRequest { slot, needs_earlier_run: slot.start_unix_ms < self.began_unix_ms });
 
-            match request.acquire_slot(true).await {
+            // The other processes may have taken a grant to this one for a run, and ask no more.
+            let unanswered = DropGuard::new(&self.name, |name| {
+                tracing::warn!("{name:?} has missed {slot} in a stop, unless another process has run it");
+            });
+            let result = request.acquire_slot(true).await;
+            match result {
+                Err(AcquireError::Stopped { .. }) => drop(unanswered),
+                _ => _ = DropGuard::dismiss(unanswered),
+            }
+
+            match result {
                 Ok(lease) => {
                     self.settle(slot);
                     return Ok(lease);

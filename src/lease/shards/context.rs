@@ -31,7 +31,8 @@ pub(super) struct WorkerContext {
     pub(super) id: u64,
     /// That of its shards. A presence has a status, too.
     pub(super) metadata: String,
-    pub(super) ttl: Duration,
+    /// `None` is the default of the cluster.
+    pub(super) ttl: Option<Duration>,
     pub(super) program: Option<AgentName>,
     pub(super) grace_period: Duration,
     pub(super) ends_with_process: bool,
@@ -85,7 +86,10 @@ impl WorkerContext {
     pub(super) async fn acquire(&self, name: GroupName, metadata: &str) -> Result<Lease, ShardError> {
         let mode = if name == GroupName::Presence { Mode::Shared } else { Mode::Exclusive };
         let name = self.group.lease_name(name);
-        let mut request = self.cluster.lease(&name).mode(mode).ttl(self.ttl).metadata(metadata.to_owned());
+        let mut request = self.cluster.lease(&name).mode(mode).metadata(metadata.to_owned());
+        if let Some(ttl) = self.ttl {
+            request = request.ttl(ttl);
+        }
         if let Some(program) = &self.program {
             request = request.program(program.as_str());
         }

@@ -153,8 +153,7 @@ impl ShardRequest {
     fn validate(self) -> Result<WorkerContext, ShardError> {
         let Self { cluster, group, ttl, grace_period, address, program, ends_with_process } = self;
         let (group, timing) = (group?, cluster.timing());
-        let ttl = ttl.unwrap_or(timing.ttl);
-        timing.check_ttl(ttl)?;
+        timing.check_ttl(ttl.unwrap_or(timing.ttl))?;
         if grace_period > TTL_MAX {
             return Err(ShardError::InvalidGracePeriod { span: grace_period });
         }

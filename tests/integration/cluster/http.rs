@@ -185,6 +185,27 @@ async fn job_over_http_has_failed_without_an_exit_code_and_hides_no_other_schedu
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn job_over_http_whose_slot_ends_in_the_queue_is_missed() {
+    let mut cluster = Cluster::start_in_real_time(1).await;
+    let http = Listeners::open(&cluster).await;
+    let mut acquire = acquire_body(LEASE_IDS[0]);
+    (acquire["cron"], acquire["wait_ms"]) = ("* * * * * *".into(), 30_000.into());
+    let name = acquire["name"].as_str().unwrap();
+    let long_run = cluster.agents[0].acquire(name).await.unwrap();
+
+    let release = async {
+        cluster.wait_for_waiters(0, name, 1).await;
+        tokio::time::sleep(std::time::Duration::from_millis(1_100)).await;
+        long_run.release().await.unwrap();
+    };
+    let ((status, problem), ()) = tokio::join!(http.post(0, "/v1/acquire", &acquire), release);
+    assert!(status == 409 && problem["type"].as_str().unwrap().ends_with("#missed"), "{problem}");
+    assert_eq!(cluster.agents[0].holder(name).await.unwrap(), None);
+    drop(http);
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn job_over_http_names_the_grant_that_it_never_saw() {
     let mut cluster = Cluster::start_in_real_time(1).await;
     let http = Listeners::open(&cluster).await;

@@ -94,11 +94,13 @@ async fn client_may_start_before_its_cluster() {
 
     let cluster = leasehold::from_env().await.unwrap();
     let agent = Agent::builder("late").founders([address]).data_dir(dir.path()).danger_holders_gone();
+    let agent = agent.ttl_max(Duration::from_secs(8));
     let (lease, agent) =
         with_timeout("a grant", async { tokio::join!(cluster.acquire("orders"), agent.start()) }).await;
 
     let (lease, agent) = (lease.unwrap(), agent.unwrap());
     assert_eq!(agent.holder("orders").await.unwrap().unwrap().token, lease.token());
+    assert_eq!(lease.ttl(), Duration::from_secs(8));
     drop(lease);
     cluster.close().await;
     agent.shutdown().await;

@@ -15,6 +15,7 @@ import signal
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from typing import Any
 
 from . import _native
@@ -49,6 +50,21 @@ def _call(work: Work, lease: Lease) -> None:
         raise TypeError("the work has returned a coroutine, which nobody awaits; give an `async def` instead")
 
 
+async def _acall(work: Work, lease: Lease) -> None:
+    """The work gets a task of its own. Otherwise a cancellation inside it would look like that of its loop."""
+    task = asyncio.ensure_future(work(lease))
+    try:
+        await asyncio.wait([task])
+    except asyncio.CancelledError:
+        task.cancel()
+        await task
+        raise
+
+    if task.cancelled():
+        raise RuntimeError("the work was cancelled, or has awaited a cancelled task")
+    task.result()
+
+
 class _Term:
     """One block of work under a lease, from its acquire to its release."""
 
@@ -59,7 +75,10 @@ class _Term:
         # So that no waiter can cancel it.
         self.ended.set_running_or_notify_cancel()
         self.thread = threading.get_ident()
-        self.task = asyncio.current_task() if asyncio._get_running_loop() else None
+
+
+_own_term: ContextVar[_Term | None] = ContextVar("term", default=None)
+"""The term whose work runs this code. A close from there can't wait for it."""
 
 
 class Background:
@@ -72,7 +91,7 @@ class Background:
         self._terms: dict[_Term, Lease] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._waits: set[_native.Call[None]] = set()
-        self._refusal: Error | None = None
+        self._refusal: Exception | None = None
 
     def start_singleton(self, lock: Lock, work: Work) -> None:
         terms = lock._as_singleton()
@@ -88,7 +107,7 @@ class Background:
                 with self._term(lock.name, terms) as term:
                     async with lock as lease:
                         with self._working(term, lease):
-                            await work(lease)
+                            await _acall(work, lease)
 
         self._start(lock.name, arepeat if _is_async(work) else repeat)
 
@@ -103,7 +122,7 @@ class Background:
             with self._term(shard.name) as term:
                 async with shard:
                     with self._working(term, shard):
-                        await work(shard)
+                        await _acall(work, shard)
 
         def hand_out() -> None:
             for shard in worker:
@@ -151,10 +170,10 @@ class Background:
     def _reporting_refusal(self, name: str) -> Iterator[None]:
         try:
             yield
-        except Error as refusal:
+        except Exception as refusal:
             self._give_up(name, refusal)
 
-    def _give_up(self, name: str, refusal: Error) -> None:
+    def _give_up(self, name: str, refusal: Exception) -> None:
         if not self._is_stopping:
             _logger.error("this process can't get %r, and does no more work under it: %s", name, refusal)
             self._refusal = self._refusal or refusal
@@ -182,6 +201,7 @@ class Background:
     def _working(self, term: _Term, lease: Lease) -> Iterator[None]:
         """Inside that block."""
         term.lease = self._terms[term] = lease
+        _own_term.set(term)
         # Checked after the term was added, so that a stop in another thread can't miss it.
         if self._is_stopping:
             lease._native.recall()
@@ -212,7 +232,7 @@ class Background:
             concurrent.futures.wait(ends, _GRACE_SECONDS)
 
     async def astop(self) -> None:
-        others = [term for term in self._recall() if term.task is not asyncio.current_task()]
+        others = [term for term in self._recall() if term is not _own_term.get()]
         await self._wait_for(others, _GRACE_SECONDS)
 
     @staticmethod

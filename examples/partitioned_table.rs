@@ -1,6 +1,6 @@
 //! A fleet that consumes a partitioned table with fenced checkpoints, so that each row counts exactly once.
 //!
-//! Each partition is a shard. `work` is the whole program of a worker, and `consume` its task for one partition. The
+//! Each partition is a shard. A worker runs `consume` for each of its partitions. The
 //! table accepts a checkpoint only with the newest token that it has seen for the partition.
 //!
 //! To run without any setup, the cluster, the workers and the table are in this process:
@@ -29,7 +29,7 @@ use leasehold::{
     shards::{Shard, ShardWorker, shard_of},
     test_cluster::TestCluster,
 };
-use tokio::{task::JoinHandle, time::sleep};
+use tokio::time::sleep;
 
 type MainResult<T> = Result<T, Box<dyn Error>>;
 
@@ -100,23 +100,9 @@ impl Partition {
     }
 }
 
-/// The program of a worker. Returns when the worker leaves.
-async fn work(worker: Arc<ShardWorker>, table: Arc<Table>) -> Result<(), ShardError> {
-    while let Some(shard) = worker.next().await? {
-        let table = table.clone();
-        tokio::spawn(async move {
-            if let Err(error) = consume(&shard, table.partition(shard.index())).await {
-                println!("partition {} stops: {error}", shard.index());
-            }
-            // Dropping the shard gives it back.
-        });
-    }
-    Ok(())
-}
-
 /// Consumes a partition from its checkpoint on, until the shard is recalled. It finishes the batch that it has begun.
-async fn consume(shard: &Shard, partition: &Partition) -> leasehold::Result<()> {
-    let lease = shard.lease();
+async fn consume(shard: Arc<Shard>, table: Arc<Table>) -> leasehold::Result<()> {
+    let (lease, partition) = (shard.lease(), table.partition(shard.index()));
     let mut checkpoint = partition.open(lease.token())?;
     while !shard.is_recalled() {
         let batch = partition.rows_from(checkpoint);
@@ -132,22 +118,20 @@ async fn consume(shard: &Shard, partition: &Partition) -> leasehold::Result<()> 
 struct Process {
     client: Client,
     worker: Arc<ShardWorker>,
-    program: JoinHandle<Result<(), ShardError>>,
 }
 
 impl Process {
     async fn start(cluster: &TestCluster, name: &str, table: &Arc<Table>) -> MainResult<Self> {
         let client = cluster.client(name).await?;
-        let worker =
-            Arc::new(client.shards("payments", PARTITIONS).ttl(Duration::from_secs(2)).join().await?);
-        Ok(Self { client, program: tokio::spawn(work(worker.clone(), table.clone())), worker })
+        let (request, table) =
+            (client.shards("payments", PARTITIONS).ttl(Duration::from_secs(2)), table.clone());
+        let worker = request.start(move |shard| consume(shard, table.clone()))?;
+        Ok(Self { client, worker })
     }
 
-    /// As at SIGTERM: first the shards are given back, then the client closes.
-    async fn stop(self) -> MainResult<()> {
-        self.worker.leave().await;
+    /// As at SIGTERM: the close first gives the shards back.
+    async fn stop(self) {
         self.client.close().await;
-        Ok(self.program.await??)
     }
 
     fn owned_by(&self, other: &Self) -> Vec<u32> {
@@ -204,7 +188,7 @@ async fn run() -> MainResult<()> {
     producer.insert_until_even("bert is cut off", &[&cleo, &anna]).await?;
     cluster.heal();
     producer.insert_until_even("bert is back", &[&cleo, &anna, &bert]).await?;
-    anna.stop().await?;
+    anna.stop().await;
     producer.insert_until_even("anna has left", &[&cleo, &bert]).await?;
 
     let partition = table.partition(index);
@@ -215,8 +199,8 @@ async fn run() -> MainResult<()> {
     }
     let refusal = partition.commit(late_token, 0, 1_000).err().ok_or("the late commit was accepted")?;
     println!("bert's old commit arrives: {refusal}");
-    bert.stop().await?;
-    cleo.stop().await?;
+    bert.stop().await;
+    cleo.stop().await;
     cluster.shutdown().await;
 
     let revenue = table.sum(|data| data.revenue);
@@ -242,14 +226,14 @@ async fn late_commit_after_the_first_read_is_refused() -> MainResult<()> {
     let worker = client.shards("payments", 1).ttl(Duration::from_secs(60)).join().await?;
     let shard = worker.next().await?.ok_or("the worker has left")?;
 
-    let table = Table::new();
+    let table = Arc::new(Table::new());
     let partition = table.partition(0);
     let old_token = Token::new(1);
     partition.data().amounts.push(5);
     partition.open(old_token)?;
 
     // The new owner runs until its first await: it has read the row, and has not committed it.
-    let mut consumer = std::pin::pin!(consume(&shard, partition));
+    let mut consumer = std::pin::pin!(consume(Arc::new(shard), table.clone()));
     assert!(consumer.as_mut().now_or_never().is_none());
     assert!(matches!(partition.commit(old_token, 1, 5), Err(FenceError::Stale { .. })));
 

@@ -15,15 +15,13 @@
 )]
 
 use std::{
-    cell::RefCell,
     error::Error,
-    io,
-    rc::{Rc, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
 use leasehold::{Agent, Lease, settings::AgentBuilder};
-use tokio::{io::AsyncWriteExt as _, net::TcpListener};
+use tokio::{io::AsyncWriteExt as _, net::TcpListener, sync::Mutex};
 use tracing_subscriber::{
     filter::{LevelFilter, Targets},
     prelude::*,
@@ -40,18 +38,19 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     // Not `start`, which would wait for a cluster before the port can open.
     let agent = AgentBuilder::from_env()?.start_in_background().await?;
-    let held = RefCell::default();
+    let held = Arc::new(Mutex::new(Weak::new()));
+    let shared = held.clone();
+    agent.lease(LEASE).singleton(move |lease| schedule(lease, shared.clone()))?;
+
     let result = tokio::select! {
         result = serve(&agent, &held) => result,
-        result = schedule(&agent, &held) => result,
-        reason = agent.stopped() => Err(reason.into()),
-        signal = wait_for_signal() => signal.map_err(Into::into),
+        result = agent.wait() => result.map_err(Into::into), // until SIGTERM, or until the agent stops itself
     };
-    agent.shutdown().await; // gives the vote to the others
+    agent.shutdown().await; // gives the vote to the others, also if the port has failed
     result
 }
 
-async fn serve(agent: &Agent, held: &RefCell<Weak<Lease>>) -> Result<(), Box<dyn Error>> {
+async fn serve(agent: &Agent, held: &Mutex<Weak<Lease>>) -> Result<(), Box<dyn Error>> {
     // The readiness probe connects to the port. A program with a probe of its own adds this condition to it instead.
     while !agent.allows_rollout() {
         tokio::time::sleep(Duration::from_millis(200)).await;
@@ -63,7 +62,7 @@ async fn serve(agent: &Agent, held: &RefCell<Weak<Lease>>) -> Result<(), Box<dyn
     };
     loop {
         let (mut stream, _) = listener.accept().await?;
-        let answer = match held.borrow().upgrade() {
+        let answer = match held.lock().await.upgrade() {
             Some(lease) if lease.check().is_ok() => format!("{} has token {}\n", agent.name(), lease.token()),
             _ => format!("{} stands by\n", agent.name()),
         };
@@ -72,34 +71,8 @@ async fn serve(agent: &Agent, held: &RefCell<Weak<Lease>>) -> Result<(), Box<dyn
     }
 }
 
-/// Waits for the lease, and again whenever it is lost.
-async fn schedule(agent: &Agent, held: &RefCell<Weak<Lease>>) -> Result<(), Box<dyn Error>> {
-    agent.ready().await?;
-    loop {
-        match agent.acquire(LEASE).await {
-            Ok(lease) => {
-                let lease = Rc::new(lease);
-                held.replace(Rc::downgrade(&lease));
-                println!("this replica runs the scheduler, with token {}", lease.token());
-                lease.lost().await; // your work runs until then
-            }
-            Err(error) if error.is_retryable() => {}
-            Err(error) => return Err(error.into()),
-        }
-    }
-}
-
-#[cfg(unix)]
-async fn wait_for_signal() -> io::Result<()> {
-    use tokio::signal::unix::{SignalKind, signal};
-    let mut terminate = signal(SignalKind::terminate())?;
-    tokio::select! {
-        result = tokio::signal::ctrl_c() => result,
-        _ = terminate.recv() => Ok(()),
-    }
-}
-
-#[cfg(not(unix))]
-async fn wait_for_signal() -> io::Result<()> {
-    tokio::signal::ctrl_c().await
+async fn schedule(lease: Arc<Lease>, held: Arc<Mutex<Weak<Lease>>>) {
+    *held.lock().await = Arc::downgrade(&lease);
+    println!("this replica runs the scheduler, with token {}", lease.token());
+    lease.recalled().await; // your work runs until then
 }

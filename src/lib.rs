@@ -120,6 +120,7 @@ pub mod guide {
         install: "install.md",
         leases: "leases.md",
         peer_to_peer: "peer-to-peer.md",
+        service: "service.md",
         shards: "shards.md",
         testing_your_program: "testing-your-program.md",
         write_leases: "write-leases.md",

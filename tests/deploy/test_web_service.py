@@ -15,7 +15,7 @@ from support import ROOT, docker, inspect, run, wait_for, wait_for_cluster
 # The job counts up in two steps, so two schedulers at once would write one number twice. It has no fence, so a second
 # scheduler also shows as a token that goes back.
 JOB = """
-import sqlite3
+import sqlite3, time
 
 def job(lease):
     with sqlite3.connect("/service/counter.db", timeout=30) as db:

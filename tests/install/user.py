@@ -86,8 +86,8 @@ class User:
 
     def run_rust_example(self, add_leasehold: str) -> None:
         """In a new project, which has no lock file."""
-        add_tokio = next(line for line in block(README, "text", "cargo add").splitlines() if "tokio" in line)
-        self.run(f"cargo new replica\ncd replica\n{add_leasehold}\n{add_tokio}")
+        _, add_others = block(README, "text", "cargo add").split("\n", 1)
+        self.run(f"cargo new replica\ncd replica\n{add_leasehold}\n{add_others}")
         (self.folder / "replica/src/main.rs").write_text(block(README, "rust", "fn main"))
         self.run("cd replica\ncargo build")
 
@@ -95,4 +95,4 @@ class User:
         secret = "LEASEHOLD_SECRET=$(leasehold secret)\nexport LEASEHOLD_SECRET"
         script = f"cd replica\n{secret}\n{block(README, 'text', 'cargo run &')}"
         output = self.run(with_free_ports(script), EXAMPLE_SECONDS)
-        assert len(set(tokens(output))) == 3 and tokens(output) == sorted(tokens(output)), output
+        assert "reporting for" in output and tokens(output) and tokens(output) == sorted(tokens(output)), output

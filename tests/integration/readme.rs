@@ -1,6 +1,7 @@
 //! The programs of the README, as they are written.
 
 use std::{
+    collections::BTreeSet,
     fs::{self, File},
     process::Stdio,
     sync::LazyLock,
@@ -9,7 +10,7 @@ use std::{
 use leasehold::security::Secret;
 use tokio::process::Command;
 
-use crate::cluster::fixture::{free_addresses, with_timeout};
+use crate::cluster::fixture::{free_addresses, wait_until, with_timeout};
 
 /// Read at run time, so that an edit compiles nothing.
 static README: LazyLock<String> =
@@ -48,7 +49,8 @@ mod write_lease {
     }
 }
 
-/// Runs the first program with the README's variables, on free ports. The copies must take turns, and leave no file.
+/// Runs the first program with the README's variables, on free ports. One copy must relay at a time, each slot must run once, and
+/// the copies must leave no file.
 async fn run_three_copies(secret: Option<&str>) {
     let exports = README.lines().find_map(|line| line.strip_prefix("export ")).unwrap();
     let exports =
@@ -66,21 +68,30 @@ async fn run_three_copies(secret: Option<&str>) {
         .stdout(File::options().append(true).open(terminal.path()).unwrap())
         .stderr(Stdio::piped())
         .kill_on_drop(true);
-    let copies = [(); 3].map(|()| copy.spawn().unwrap().wait_with_output());
-    for output in with_timeout("the copies", futures_util::future::join_all(copies)).await {
-        let output = output.unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let copies = [(); 3].map(|()| copy.spawn().unwrap());
+    let after = |words: &str| -> Vec<String> {
+        let printed = fs::read_to_string(terminal.path()).unwrap();
+        printed.lines().filter_map(|line| Some(line.split_once(words)?.1.to_owned())).collect()
+    };
+    wait_until("two reports", || {
+        after("reporting for ").len() >= 2 && !after("relaying with token ").is_empty()
+    })
+    .await;
+    assert_eq!(BTreeSet::from_iter(after("relaying with token ")).len(), 1);
+
+    for copy in copies {
+        let relayed = after("relaying with token ").len();
+        wait_until("a relay", || after("relaying with token ").len() > relayed).await;
+        let signal = Command::new("kill").arg(copy.id().unwrap().to_string()).status().await.unwrap();
+        let output = with_timeout("the copy", copy.wait_with_output()).await.unwrap();
+        assert!(signal.success() && output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     }
 
-    let printed = fs::read_to_string(terminal.path()).unwrap();
-    assert!(printed.contains("a new cluster waits"), "no copy has said what it waits for:\n{printed}");
-
-    let mut tokens: Vec<u64> = Vec::new();
-    for turn in printed.split("working with token ").skip(1) {
-        assert!(turn.contains("done\n"), "two copies have worked at once:\n{printed}");
-        tokens.push(turn.lines().next().unwrap().parse().unwrap());
-    }
-    assert!(tokens.len() == 3 && tokens.is_sorted_by(|earlier, later| earlier < later), "{printed}");
+    let (tokens, slots) = (after("relaying with token "), after("reporting for "));
+    assert!(
+        tokens.is_sorted() && slots.is_sorted_by(|earlier, later| earlier < later),
+        "{tokens:?} {slots:?}"
+    );
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
 }
 
@@ -89,10 +100,12 @@ fn tested_programs_are_those_of_the_readme() {
     let blocks = README.split("```rust,no_run\n").skip(1);
     let programs: Vec<&str> = blocks.map(|rest| rest.split_once("```").unwrap().0).collect();
     assert_eq!(programs, [include_str!("readme/cluster.rs"), include_str!("readme/write_lease.rs")]);
+    let tutorial = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/service.md")).unwrap();
+    assert!(tutorial.contains(programs[0]));
 }
 
 #[tokio::test]
-async fn copies_of_the_first_program_take_turns() {
+async fn copies_of_the_first_program_share_their_work() {
     run_three_copies(None).await;
 }
 

@@ -16,7 +16,6 @@ import signal
 import sqlite3
 import sys
 import tempfile
-import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -70,23 +69,18 @@ def consume_rows(database: sqlite3.Connection, shard: int, token: int) -> int:
 
 
 def consume(shard: leasehold.Shard, path: Path) -> None:
-    """Works on one shard until it is recalled. The end of the `with` block gives it back."""
-    try:
-        with shard, open_database(path) as database:
-            while not shard.recalled.is_set():
-                if consume_rows(database, shard.index, shard.token) == 0:
-                    shard.recalled.wait(0.2)
-    except (leasehold.LeaseLost, leasehold.StaleToken) as error:
-        print(error, flush=True)
+    """Works on one shard until it is recalled. The return gives it back."""
+    with open_database(path) as database:
+        while not shard.recalled.is_set():
+            if consume_rows(database, shard.index, shard.token) == 0:
+                shard.recalled.wait(0.2)
 
 
 def work(name: str, path: Path) -> None:
-    """The program of every worker. On several machines, use `leasehold.Agent.from_env()` instead of `local`."""
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # Leaves the `with` block, which recalls all shards.
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C ends the parent, which ends this process.
-    with leasehold.local(name=name) as client, client.shards(GROUP, SHARDS, ttl=5) as worker:
-        for shard in worker:
-            threading.Thread(target=consume, args=(shard, path)).start()
+    """The program of every worker. On several machines, use `leasehold.from_env()` instead of `local`."""
+    with leasehold.local(name=name) as client:
+        client.shards(GROUP, SHARDS, lambda shard: consume(shard, path), ttl=5)
+        client.wait()  # until SIGTERM or Ctrl-C; then it gives the shards back
 
 
 def add_payments(database: sqlite3.Connection, count: int) -> None:

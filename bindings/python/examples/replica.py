@@ -7,9 +7,7 @@ The agent's settings come from the environment. For a cluster of one:
 """
 
 import logging
-import signal
 import socket
-import sys
 import threading
 import time
 from contextlib import closing, suppress
@@ -43,29 +41,21 @@ class Replica:
             return f"{self.agent.name} has token {lease.token}\n"
         return f"{self.agent.name} stands by\n"
 
-    def schedule(self) -> None:
-        """Waits for the lease, and again whenever it is lost. Raises `Rejected` when the agent has stopped."""
-        while True:
-            self.agent.ready()
-            with (
-                suppress(leasehold.LeaseLost, leasehold.Unavailable, leasehold.UnknownEffect),
-                self.agent.lock("scheduler") as lease,
-            ):
-                self.lease = lease
-                print(f"this replica runs the scheduler, with token {lease.token}", flush=True)
-                lease.lost.wait()  # your work runs until then
+    def schedule(self, lease: leasehold.Lease) -> None:
+        self.lease = lease
+        print(f"this replica runs the scheduler, with token {lease.token}", flush=True)
+        lease.recalled.wait()  # your work runs until then
 
 
 def main() -> None:
     logging.basicConfig(level=logging.INFO)
-    # As the first process of a container, Python would ignore the signal, and be killed with its vote.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit())
 
     # Not `with agent`, which would wait for a cluster before the port can open.
     with closing(leasehold.Agent.from_env()) as agent:
         replica = Replica(agent)
         threading.Thread(target=replica.serve, daemon=True).start()
-        replica.schedule()
+        agent.singleton("scheduler", replica.schedule)
+        agent.wait()  # until SIGTERM, or until the agent stops itself
 
 
 if __name__ == "__main__":

@@ -109,22 +109,25 @@ def insert_note(db: sqlite3.Connection, token: int, key: str | None, text: str) 
 
 
 def write_when_elected(agent: leasehold.Agent, url: str, writer: Writer) -> None:
-    """Campaigns, and again after each loss or yield. An error that never passes, such as `Rejected`, ends the loop."""
+    """Starts the loop that asks for the lease, and again after each loss or yield."""
     if agent.name == PREFERRED:
         time.sleep(PROBATION_SECONDS)
 
+    def write(lease: leasehold.Lease) -> None:
+        with writer.opened(lease):
+            print(f"this replica writes, with token {lease.token}", flush=True)
+            lease.recalled.wait()
+
     # No write outlives this process, so a crash needn't cost the ttl.
     is_linux = sys.platform == "linux"
-    campaign = agent.election(ELECTION).campaign(
-        url, watchdog=is_linux, ends_with_process=is_linux, yield_to=lambda waiter: waiter.agent == PREFERRED
+    agent.singleton(
+        ELECTION,
+        write,
+        metadata=url,
+        watchdog=is_linux,
+        ends_with_process=is_linux,
+        yield_to=lambda waiter: waiter.agent == PREFERRED,
     )
-    while True:
-        try:
-            with campaign as lease, writer.opened(lease):
-                print(f"this replica writes, with token {lease.token}", flush=True)
-                lease.recalled.wait()
-        except (leasehold.LeaseLost, leasehold.Unavailable, leasehold.UnknownEffect) as error:
-            logging.warning("campaigning again: %s", error)
 
 
 class Server(ThreadingHTTPServer):
@@ -197,7 +200,7 @@ def main() -> None:
         sys.exit("give the number of this replica: 0, 1 or 2")
     number = int(sys.argv[1])
     logging.basicConfig(level=logging.INFO)
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # leaves the block of the lease, which hands it over
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # also before the `wait`, so that the agent hands its vote over
 
     # Without `with`, which would wait for the other replicas. Reads work before they run.
     agents = [f"127.0.0.1:710{each}" for each in range(3)]
@@ -209,6 +212,7 @@ def main() -> None:
     server = Server(8000 + number, agent)
     threading.Thread(target=server.serve_forever, daemon=True).start()
     write_when_elected(agent, server.url, server.writer)
+    agent.wait()
 
 
 if __name__ == "__main__":

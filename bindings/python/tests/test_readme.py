@@ -178,7 +178,7 @@ def test_examples_pass_mypy_and_only_an_acquire_that_can_give_up_may_be_none(tmp
     source = PRELUDE
     for number, block in enumerate([*blocks("python"), *docstring_examples(), ACQUIRES]):
         block = block.replace("(leasehold_cluster):", "(leasehold_cluster: leasehold.testing.TestCluster):")
-        block = block.replace("(shard):", "(shard: leasehold.Shard):")
+        block = block.replace("(shard):", "(shard: leasehold.Shard):").replace("(lease):", "(lease: leasehold.Lease):")
         source += f"async def example_{number}() -> None:\n{textwrap.indent(block, '    ')}\n"
     (tmp_path / "examples.py").write_text(source)
     # With the settings and the cache of the package's own check, mypy doesn't analyse the standard library again.

@@ -1,21 +1,24 @@
-use leasehold::settings::AgentBuilder;
-use tokio::time::{Duration, sleep};
+use std::{sync::Arc, time::Duration};
+use leasehold::Lease;
+
+async fn relay(lease: Arc<Lease>) {
+    while !lease.is_recalled() {
+        println!("relaying with token {}", lease.token());
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
+}
+
+async fn report(lease: Arc<Lease>) {
+    if let Some(slot) = lease.slot() {
+        println!("reporting for {slot}");
+    }
+}
 
 #[tokio::main]
 async fn main() -> leasehold::Result<()> {
-    let agent = AgentBuilder::from_env()?.start_in_background().await?;
-    while let Some(reason) = agent.waiting_for() {
-        println!("{reason}");
-        sleep(Duration::from_secs(2)).await;
-    }
-    agent.ready().await?;
-
-    let lease = agent.acquire("report").await?; // renewed in the background
-    println!("working with token {}", lease.token());
-    sleep(Duration::from_secs(1)).await;
-    println!("done");
-    lease.release().await?;
-
-    agent.shutdown().await;
-    Ok(())
+    tracing_subscriber::fmt::init();
+    let cluster = leasehold::from_env().await?;
+    cluster.lease("relay").singleton(relay)?;
+    cluster.lease("report").cron("*/5 * * * * *").singleton(report)?;
+    cluster.wait().await // until SIGTERM or Ctrl-C
 }

@@ -2,7 +2,6 @@
 
 use std::{fs, net::SocketAddrV4};
 
-use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::{

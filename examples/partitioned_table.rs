@@ -226,7 +226,7 @@ async fn late_commit_after_the_first_read_is_refused() -> MainResult<()> {
     let worker = client.shards("payments", 1).ttl(Duration::from_secs(60)).join().await?;
     let shard = worker.next().await?.ok_or("the worker has left")?;
 
-    let table = Arc::new(Table::new());
+    let table = Table::new();
     let partition = table.partition(0);
     let old_token = Token::new(1);
     partition.data().amounts.push(5);

@@ -12,9 +12,7 @@ from __future__ import annotations
 import multiprocessing
 import os
 import random
-import signal
 import sqlite3
-import sys
 import tempfile
 import time
 from collections import Counter

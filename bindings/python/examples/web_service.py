@@ -200,7 +200,7 @@ def main() -> None:
         sys.exit("give the number of this replica: 0, 1 or 2")
     number = int(sys.argv[1])
     logging.basicConfig(level=logging.INFO)
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # also before the `wait`, so that the agent hands its vote over
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # also before the `wait`, for a graceful stop
 
     # Without `with`, which would wait for the other replicas. Reads work before they run.
     agents = [f"127.0.0.1:710{each}" for each in range(3)]

@@ -13,7 +13,6 @@ import signal
 import subprocess
 import sys
 import textwrap
-import threading
 from collections.abc import Callable
 from contextlib import asynccontextmanager, suppress
 from datetime import timedelta

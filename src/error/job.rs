@@ -8,7 +8,7 @@ use crate::{
 };
 
 /// Why a job can't have its schedule.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 #[error("{}", self.diagnostic())]
 pub enum ScheduleError {

@@ -4,7 +4,7 @@ use std::{error::Error, fmt};
 
 use super::{
     AccessError, AcquireError, ConnectError, InitError, MemberError, ReadError, RecoverError, ReleaseError,
-    RenewError, RevokeError, StartError, StoreError, WriteLost,
+    RenewError, RevokeError, ScheduleError, StartError, StoreError, WriteLost,
 };
 use crate::{
     codec::CodecError,
@@ -42,4 +42,4 @@ readable_debug!(AccessError, AcquireError, ConnectError, InitError, MemberError,
 readable_debug!(ReleaseError, RenewError, RevokeError, StartError, StoreError, WriteLost);
 readable_debug!(BindError, CodecError, LeaseLost, StorageError);
 readable_debug!(ConfigError, ConfigFault, TlsError, TlsFault, TtlError);
-readable_debug!(DriftError, IdError, NameError, RoleError, SetError);
+readable_debug!(DriftError, IdError, NameError, RoleError, ScheduleError, SetError);

@@ -1,6 +1,6 @@
 //! `is_retryable` for the errors that are defined beside a value, a setting, the storage or the transport.
 
-use super::WriteLost;
+use super::{ScheduleError, WriteLost};
 use crate::{
     codec::CodecError,
     config::{ConfigError, ConfigFault, TlsError, TlsFault, TtlError},
@@ -25,7 +25,7 @@ macro_rules! never_retryable {
 #[cfg(any(feature = "chaos", feature = "conformance"))]
 pub(crate) use never_retryable;
 
-never_retryable!("the same input fails again": CodecError, DriftError, IdError, NameError, RoleError, TtlError);
+never_retryable!("the same input fails again": CodecError, DriftError, IdError, NameError, RoleError, ScheduleError, TtlError);
 never_retryable!("the settings must be corrected first": ConfigError, ConfigFault, TlsError, TlsFault);
 never_retryable!("a lost lease never comes back, so acquire a new one": LeaseLost, LossReason, WriteLost);
 

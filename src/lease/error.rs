@@ -8,7 +8,7 @@ use crate::{
     config::{ConfigError, ConfigFault, TlsError, TlsFault, TtlError},
     error::{
         AccessError, AcquireError, ConnectError, MemberError, ReadError, RecoverError, ReleaseError,
-        RenewError, RevokeError, StartError, StoreError, WriteLost,
+        RenewError, RevokeError, ScheduleError, StartError, StoreError, WriteLost,
     },
     expiry::holder::{LeaseLost, LossReason},
     state_machine::TransferTo,
@@ -102,6 +102,9 @@ pub enum Error {
     /// A text is not a role. *No effect.*
     #[error(transparent)]
     Role(#[from] RoleError),
+    /// A cron expression or a time zone is wrong. *No effect.*
+    #[error(transparent)]
+    Schedule(#[from] ScheduleError),
     /// Bytes can't be decoded. *No effect.*
     #[error(transparent)]
     Codec(#[from] CodecError),
@@ -159,6 +162,7 @@ impl Diagnose for Error {
             Self::Drift(error) => error.diagnostic(),
             Self::Id(error) => error.diagnostic(),
             Self::Role(error) => error.diagnostic(),
+            Self::Schedule(error) => error.diagnostic(),
             Self::Codec(error) => error.diagnostic(),
             Self::LossReason(error) => error.diagnostic(),
             Self::Other { error, .. } => error.diagnostic(),
@@ -222,6 +226,7 @@ impl Error {
             | Self::Drift(_)
             | Self::Id(_)
             | Self::Role(_)
+            | Self::Schedule(_)
             | Self::Codec(_)
             | Self::LossReason(_)
             | Self::ForeignGuard { .. }
@@ -261,6 +266,7 @@ impl Error {
             | Self::Drift(_)
             | Self::Id(_)
             | Self::Role(_)
+            | Self::Schedule(_)
             | Self::Codec(_)
             | Self::LossReason(_)
             | Self::Shard(_)

@@ -28,7 +28,7 @@ fn every_error_type_converts_and_has_is_retryable() {
     let checked = convertible_with_is_retryable! {
         AccessError, AcquireError, BindError, CodecError, ConfigError, ConfigFault, ConnectError, DriftError,
         FenceError, IdError, InitError, LeaseLost, LossReason, MemberError, NameError, ReadError, RecoverError, ReleaseError,
-        RenewError, RevokeError, RoleError, SetError, ShardError, StartError, StorageError, StoreError, TlsError,
+        RenewError, RevokeError, RoleError, ScheduleError, SetError, ShardError, StartError, StorageError, StoreError, TlsError,
         TlsFault, TransferError, TtlError, WriteLost,
         ClientTaskEnded, ConformanceError, Failure, HttpError, ObjectError, SimError, SimErrorKind
     };
@@ -36,8 +36,9 @@ fn every_error_type_converts_and_has_is_retryable() {
     let (module, _) = module.split_once("\n}").unwrap();
     let types =
         module.split(|c: char| !c.is_alphanumeric()).filter(|word| word.starts_with(char::is_uppercase));
-    let unchecked: Vec<&str> =
-        types.filter(|name| !checked.contains(name) && !["Cause", "Detail"].contains(name)).collect();
+    let unchecked: Vec<&str> = types
+        .filter(|name| !checked.contains(name) && !["Cause", "Detail", "MissReason"].contains(name))
+        .collect();
     assert!(unchecked.is_empty(), "add these to the list above: {unchecked:?}");
 }
 

@@ -5,13 +5,13 @@ use std::path::Path;
 use crate::source_files::{find_word, read_files, repository_root};
 
 /// Names that look like those of this repository, but belong to other projects.
-const EXTERNAL: &[&str] = &["pg_advisory_lock", r#"proxy_set_header Authorization "";"#];
+const EXTERNAL: &[&str] = &["Europe/Berlin", "pg_advisory_lock", r#"proxy_set_header Authorization "";"#];
 
 /// Documents that also have the names of earlier releases.
 const WITH_OLD_NAMES: &[&str] = &["CHANGELOG.md"];
 
 /// Documents that also have names of the Python package.
-const WITH_PYTHON_NAMES: &[&str] = &["docs/fencing.md", "docs/testing-your-program.md"];
+const WITH_PYTHON_NAMES: &[&str] = &["docs/fencing.md", "docs/service.md", "docs/testing-your-program.md"];
 
 /// A Markdown file without its fenced blocks.
 struct Document {

@@ -285,5 +285,6 @@ proptest! {
 /// An agent may hold 100,000 leases. Each also needs memory for its name, and for the allocations themselves.
 #[test]
 fn lease_needs_little_memory() {
-    assert_eq!((size_of::<LeaseState>(), size_of::<crate::Lease>()), (96, 64));
+    let slot = if cfg!(feature = "cron") { size_of::<usize>() } else { 0 };
+    assert_eq!((size_of::<LeaseState>(), size_of::<crate::Lease>()), (96, 64 + slot));
 }

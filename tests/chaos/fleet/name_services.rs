@@ -73,8 +73,12 @@ async fn give_an_address_to_strangers(fleet: &Fleet) -> (ClusterId, ClusterId) {
     fleet.start(0..3);
     let own = fleet.settled().await;
     fleet.apply(NemesisOp::SwapAddresses(2, 3));
+    // Apart at first, so that the strangers form whatever the first fleet takes them for.
+    fleet.partition(&[0, 1], &[3, 4, 5]);
     fleet.start_strangers(vec![3, 4, 5], vec![3]);
-    (own, fleet.ready(3).await.status().cluster)
+    let strangers = fleet.ready(3).await.status().cluster;
+    fleet.apply(NemesisOp::HealAll);
+    (own, strangers)
 }
 
 /// Clients connect, and the fleet gets a replacement.

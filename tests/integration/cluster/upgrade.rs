@@ -179,6 +179,8 @@ async fn leadership_is_transferred_at_once_although_a_voter_is_unreachable() {
     cluster.start_all().await;
     for _ in 0..2 {
         let leader = cluster.leader().await;
+        // A new leader observes the members for two election timeouts before it chooses among them.
+        tokio::time::sleep(cluster.timing.election_timeout_max * 3).await;
         let followers = cluster.followers().await;
         // The leader once chose the largest node id among the voters with equally long logs. So isolate this one.
         let isolated = *followers.iter().max_by_key(|n| cluster.agents[**n].status().node).unwrap();

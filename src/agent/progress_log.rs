@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Mutex, time::Duration};
 
 use crate::{
-    config::timers::{WAIT_REPEAT_INTERVAL, WAIT_WARNING_TIME},
+    config::timers::WAIT_REPEAT_INTERVAL,
     error::THE_LAN,
     raft::JournalSummary,
     runtime::{LogLimit, clock::Clock, lock},
@@ -12,6 +12,9 @@ use crate::{
 
 /// A shorter wait is not logged, because agents often start one after the other.
 const QUIET_TIME: Duration = Duration::from_secs(5);
+/// An ordinary wait that lasts this long is a warning, because many programs log nothing below that level. A healthy start may wait
+/// for a DNS cache, which repeats an old answer for 30 s.
+const ORDINARY_TIME: Duration = Duration::from_secs(35);
 /// No step of a healthy start takes this long, so a wait that does is evidence for its [suspicion](Advice::suspicion).
 const SUSPICION_TIME: Duration = Duration::from_secs(10);
 
@@ -178,7 +181,7 @@ impl ProgressLog {
                 described.detail(text!["a majority of the last known voters must run: ", user(voters)]);
         }
 
-        let usual_time = if wait.suspicion.is_some() { SUSPICION_TIME } else { WAIT_WARNING_TIME };
+        let usual_time = if wait.suspicion.is_some() { SUSPICION_TIME } else { ORDINARY_TIME };
         let is_healthy = match wait.kind {
             WaitKind::Unusual => false,
             WaitKind::Ordinary | WaitKind::WithLeader => has_lasted < usual_time,
@@ -260,7 +263,7 @@ mod tests {
 
         assert_eq!(is_healthy_in_log(Duration::ZERO), None);
         assert_eq!(is_healthy_in_log(QUIET_TIME), Some(true));
-        assert_eq!(is_healthy_in_log(WAIT_WARNING_TIME - QUIET_TIME), Some(false));
+        assert_eq!(is_healthy_in_log(ORDINARY_TIME - QUIET_TIME), Some(false));
     }
 
     #[test]

@@ -75,7 +75,5 @@ pub(crate) const DISK_HANGS_AFTER: Duration = Duration::from_secs(4);
 /// How long `init` tries with hints. Each new hint of any peer makes it wait for some seconds.
 pub(crate) const INIT_TIME_WITH_HINTS: Duration = Duration::from_secs(30);
 
-/// A wait for the cluster that lasts this long is a warning, because many programs log nothing below that level.
-pub(crate) const WAIT_WARNING_TIME: Duration = Duration::from_secs(15);
-/// When nothing changes, such a wait is logged again after this time.
+/// When nothing changes, a wait for the cluster is logged again after this time.
 pub(crate) const WAIT_REPEAT_INTERVAL: Duration = Duration::from_secs(60);

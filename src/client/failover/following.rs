@@ -9,7 +9,7 @@ use super::FailoverClient;
 use crate::{
     client::connection::{ConnectTime, SLOW_NETWORK_ALLOWANCE},
     client::hosts,
-    config::timers::{WAIT_REPEAT_INTERVAL, WAIT_WARNING_TIME},
+    config::timers::WAIT_REPEAT_INTERVAL,
     expiry::holder::LossReason,
     lease::{Renewer, Requester as _, slow_link_allowance},
     rpc::Call,
@@ -17,6 +17,8 @@ use crate::{
     types::{ClusterId, Name},
 };
 
+/// A wait for the cluster that lasts this long is a warning, because many programs log nothing below that level.
+const WAIT_WARNING_TIME: Duration = Duration::from_secs(15);
 /// The pause before and after looking for another cluster.
 const FOLLOW_PAUSE: Duration = Duration::from_secs(1);
 /// How often a client with leases looks for a new cluster in the time that one waits, and for new members in a ttl.

@@ -60,15 +60,21 @@ async fn init_when_possible(fleet: &Fleet) {
 }
 
 /// The founders lose their disks. The new cluster can meet the witness, which has a long lease, but not the other holder.
-async fn replace_the_founders(fleet: &Fleet, witness: &ClusterHandle) {
+async fn replace_the_founders(fleet: &Fleet, witness: &ClusterHandle, machine: usize) {
     let _seen = long_lease(fleet, witness, "witness").await;
     let client = fleet.connect(OTHER_CLIENT).await;
     let old = client.lease("orders.db").ttl(LONG_TTL).acquire().await.unwrap();
     fleet.sleep(fleet.random_duration(S, 10 * S)).await;
     fleet.apply(NemesisOp::Isolate(OTHER_CLIENT));
+
+    // `init` forms no cluster while it knows a member of another one.
+    fleet.apply(NemesisOp::Isolate(machine));
+    fleet.apply(NemesisOp::Dns(DnsConditions { hidden: vec![machine], ..DnsConditions::default() }));
     fleet.wipe(0..3);
     (0..3).for_each(|agent| fleet.apply(NemesisOp::Restart(agent)));
     init_when_possible(fleet).await;
+    fleet.apply(NemesisOp::Rejoin(machine));
+
     let grant = async { fleet.ready(0).await.acquire("orders.db").await.unwrap() };
     let new = fleet.within(LONG_TTL + 20 * S, "the new cluster grants", grant).await;
     assert!(old.check().is_err(), "two holders of orders.db");
@@ -77,7 +83,7 @@ async fn replace_the_founders(fleet: &Fleet, witness: &ClusterHandle) {
 
 pub(super) async fn meet_an_old_client(fleet: &Fleet) {
     found(fleet).await;
-    replace_the_founders(fleet, &*fleet.connect(CLIENT).await).await;
+    replace_the_founders(fleet, &*fleet.connect(CLIENT).await, CLIENT).await;
 }
 
 #[test]
@@ -119,7 +125,7 @@ fn new_cluster_waits_for_the_long_leases_of_a_member_of_the_older_one() {
     tell(Storage::Disks, async |fleet| {
         found(fleet).await;
         fleet.start([3]);
-        replace_the_founders(fleet, &*fleet.ready(3).await).await;
+        replace_the_founders(fleet, &*fleet.ready(3).await, 3).await;
     });
 }
 

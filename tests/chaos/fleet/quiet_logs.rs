@@ -173,13 +173,13 @@ fn learner_warns_of_nothing_during_a_long_bootstrap_wait() {
 }
 
 #[test]
-fn agent_warns_when_the_others_have_not_come_for_a_minute() {
+fn agent_warns_when_the_others_have_not_come_in_the_time_of_a_dns_cache() {
     tell(Storage::Memory, async |fleet| {
         let log = RecordedLog::start();
         fleet.start([0]);
-        fleet.sleep(50 * S).await;
+        fleet.sleep(CACHE_TIME).await;
         log.assert_warnings(&[]);
-        fleet.sleep(30 * S).await;
+        fleet.sleep(10 * S).await;
         log.assert_warnings(&["waiting for more agents"]);
     });
 }

@@ -232,7 +232,7 @@ impl AgentBuilder {
     /// limits the default ttl.
     ///
     /// The default is 10 s, or 30 s with [`Timing::wan`]. Without [`expect`](Self::expect), the default limits the ttl only
-    /// while most voters are in memory.
+    /// while most voters are in memory. A cluster that `init` has formed before release 0.2.0 also accepts any ttl by default.
     ///
     /// If a client or member of an older cluster connects to a new one, the new cluster grants nothing until the longest ttl of the
     /// older cluster has passed. A client whose leases outlast the bootstrap wait contacts an agent every few seconds, so that a new
@@ -285,7 +285,8 @@ impl AgentBuilder {
 
     /// Makes the agent a permanent learner. It has all committed data, answers local reads and watches, and acquires
     /// leases like any other agent, but it never votes. For agents that come and go, are far away, are in no
-    /// list, or have another kind of storage than the voters. A data directory that has a vote keeps it.
+    /// list, or have another kind of storage than the voters. A data directory that has a vote keeps it: to make that agent a learner,
+    /// run `leasehold leave` for it, and empty its data directory.
     pub fn learner_only(mut self, learner_only: bool) -> Self {
         self.learner_only = learner_only;
         self
@@ -295,6 +296,21 @@ impl AgentBuilder {
     /// an empty one, the zone is the host of the agent's address.
     ///
     /// The leader [spreads the votes](crate::operations::cluster#zones) so that the quorum outlasts any one zone, if the members allow it.
+    ///
+    /// | agents in three zones | votes | why |
+    /// | --- | --- | --- |
+    /// | 2, 2 and 1 | 2, 2 and 1 | The loss of any zone leaves at least three of the five voters. |
+    /// | 3, 1 and 1 | 1, 1 and 1 | With five voters, the loss of the first zone would leave only two. So three agents vote, and the other two are learners. |
+    ///
+    /// With only one or two zones, one zone always has at least half of the votes, so the leader doesn't try to spread them.
+    ///
+    /// To spread the votes, the leader never goes below `voters_min` or `expect`, whichever is larger. That can leave one
+    /// zone with too many votes: with `expect(5)`, all five agents of the second example vote. An even `expect` is rounded
+    /// down here, so 4 counts as 3.
+    ///
+    /// The leader moves a healthy voter's vote to a learner only to spread the votes. That learner must first have answered
+    /// without a break for the time of `dead_after`. With several zones, `leasehold status` warns until the votes are spread.
+    /// `leasehold status --wait` can return before they are.
     pub fn zone(mut self, zone: impl Into<String>) -> Self {
         let zone = zone.into().trim().to_owned();
         self.zone = if zone.is_empty() { None } else { Some(zone) };

@@ -49,6 +49,45 @@ pub(crate) const LAN_CLUSTER_NAME: &str = "lan";
 /// ```
 ///
 /// A peer that dies stays in that list for up to a ttl. A peer that has lost its lease must acquire it again.
+///
+/// # Lists from DNS
+///
+/// A DNS name in `AgentBuilder::discover` is a complete list, too. Clients take the same name, and resolve it again when their
+/// agent fails. While they hold leases, they also learn of new members from the cluster, so stale DNS doesn't stop them.
+///
+/// Some DNS servers return only a few addresses per answer. Agents merge such *capped DNS answers* and warn of them, but
+/// may still miss a running cluster. To rule that out, omit `--expect`, use data directories, and bootstrap with
+/// `leasehold init`, by hand.
+///
+/// A silent address in a complete list blocks a bootstrap, and a silent hint doesn't. A running member never stops granting
+/// because a listed address is silent. The only voter of a cluster waits at its start while a listed address is silent, except
+/// those of its learners. It refuses to start if another cluster works there; to join that one, empty its data directory.
+///
+/// # IPv4 and IPv6
+///
+/// **In the DNS name of a fleet, give every agent an IPv4 record, or give none of them one.** If the name has both IPv4 and
+/// IPv6 addresses, the agents take only the IPv4 addresses as the list of the fleet. An agent with only an IPv6 record is
+/// then missing from that list. At its next start, it waits until it is listed.
+///
+/// A running member keeps its address when you change the records from IPv4 to IPv6, or back, as long as its machine still
+/// has that address. A client tries the IPv4 addresses first, and uses the IPv6 addresses if only those lead to a working
+/// cluster.
+///
+/// A name with both kinds of addresses could hide a cluster that runs only at the IPv6 addresses. So an agent also asks
+/// those addresses before it bootstraps a cluster, or restarts one from its data directory:
+///
+/// | at an IPv6 address | the agent that asks |
+/// | --- | --- |
+/// | a member of a cluster answers | forms no second cluster. It joins once the members can reach it; if they have only IPv6, give it an IPv6 address with `--advertise`. |
+/// | an agent rejects the request, as for a wrong secret | doesn't bootstrap, because the other agent may have a cluster. It still restarts a cluster from its data directory. |
+/// | nothing answers | doesn't bootstrap, unless the address belongs to an agent that has answered over IPv4. So a firewall may open only IPv4. |
+/// | the port is closed | goes on. |
+///
+/// If a name has only one kind of address, the name server must confirm that it has none of the other kind. While that
+/// query fails, no cluster bootstraps, and `leasehold status` warns of it. A Linux machine whose only IPv6 addresses are
+/// loopback or link-local needs no answer about IPv6.
+///
+/// An agent on `[::]` accepts IPv4, whatever the system's default is, and so does its HTTP listener.
 #[derive(Clone)]
 pub struct Peers {
     is_complete: bool,
@@ -80,6 +119,18 @@ impl Peers {
     ///   ends after 30 s, or as soon as a member of its cluster has a leader.
     /// - A machine without a network first waits up to 15 s for a network, also for `init`. Then it goes on alone. So the directories of
     ///   a replaced cluster can still cause [split brain](crate::guide::guarantees#split-brain) if they connect later.
+    ///
+    /// # How peers come and go
+    ///
+    /// Peers join through any member, and votes move as in a fleet. A peer that returns with its
+    /// data directory is the same member, even at another address. Dropping a member from the hints changes nothing; call
+    /// `Agent::leave` if it will never return.
+    ///
+    /// An agent advertises the address from which its machine reaches the other peers, and follows changes of that address.
+    /// `advertise` overrides it.
+    ///
+    /// If some addresses never change, such as public keys, those peers can bootstrap from a
+    /// list instead. All other peers then need `learner_only`.
     #[must_use]
     pub fn hints() -> Self {
         Self { is_complete: false, list: Arc::default() }

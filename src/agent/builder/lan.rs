@@ -42,6 +42,10 @@ impl AgentBuilder {
     /// Agents with data directories stay the same members when all machines get new addresses, while they run or at a restart. Clients
     /// follow them. An agent that starts before DHCP has answered [waits for the network](Peers::hints) before it votes.
     ///
+    /// Finding each other at new addresses takes some seconds, so a holder with a short ttl can lose its lease. If five machines
+    /// are switched off at night, set `voters_min` to 5, so that any three can restart the cluster. Clusters can share a LAN if
+    /// their secrets or names differ. A ticket that was made with `--lan` needs no further setting.
+    ///
     /// ```no_run
     /// # async fn start(secret: leasehold::security::Secret) -> leasehold::Result<()> {
     /// let agent = leasehold::AgentBuilder::default().lan(true).secret(secret).data_dir("data").start().await?;

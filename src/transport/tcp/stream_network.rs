@@ -71,7 +71,40 @@ type Dial = dyn Fn(String) -> BoxFuture<'static, io::Result<Box<dyn RawStream>>>
 /// The agent has its own thread, but it is cut off while nothing drives your streams. So give the network its own runtime if your tasks
 /// can block theirs. Some libraries drive a connection on the runtime that opened it; then spawn the dial onto the network's runtime.
 ///
-/// The manual has the steps for [libp2p](crate::guide::peer_to_peer#libp2p).
+/// All agents and clients of the cluster must use the network. The CLI speaks only TCP, so use a `Client` or the HTTP interface for
+/// `status` and `members`. You need a secret or certificates even if the network encrypts, because they decide who may take part.
+/// Stop the agent before its network, so that it can hand over its vote.
+///
+/// # libp2p
+///
+/// These steps build a `StreamNetwork` from libp2p 0.57 and `libp2p-stream` 0.5.0-alpha, over TCP with Noise and Yamux:
+///
+/// 1. Add `libp2p-stream`'s `Behaviour` to your swarm, and get a `Control` from it. Choose a `StreamProtocol`, such as
+///    `/leasehold/1`.
+/// 2. Use each `PeerId`, as text, for the hints and for `advertise`. Another behaviour, such as Kademlia, must know the
+///    peers' multiaddresses, because `libp2p-stream` stores none.
+/// 3. In a task, pass each stream from `Control::accept` to `StreamNetwork::accept`. Do nothing slow there: the crate drops
+///    streams if the task falls behind.
+/// 4. In the dial, open a stream. Wrap the streams of both directions with `compat` from `tokio-util`.
+/// 5. **If the dial times out, disconnect the peer.** Set your own timeout below the 6 s after which leasehold drops the
+///    dial's future.
+///
+/// ```text
+/// let network = StreamNetwork::new(move |address: String| {
+///     let (mut control, stalled) = (control.clone(), stalled.clone());
+///     async move {
+///         let peer: PeerId = address.parse().map_err(io::Error::other)?;
+///         let Ok(opened) = timeout(Duration::from_secs(3), control.open_stream(peer, PROTOCOL)).await else {
+///             let _ = stalled.send(peer); // the swarm's task calls swarm.disconnect_peer_id(peer)
+///             return Err(io::ErrorKind::TimedOut.into());
+///         };
+///         Ok(opened.map_err(io::Error::other)?.compat())
+///     }
+/// });
+/// ```
+///
+/// Without the disconnect, libp2p reuses a stalled connection, and a peer can remain cut off for a minute or more after a
+/// partition. The disconnect also ends your other protocols' streams to that peer.
 #[derive(Clone)]
 pub struct StreamNetwork(Arc<Shared>);
 

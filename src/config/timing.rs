@@ -23,6 +23,10 @@ use crate::{
 /// These are the shortest times. Over slow links and with slow disks, the agents add what they measure. They shorten
 /// the times again when the fault has ended.
 ///
+/// The agents need at least 1 Mbit/s to each other. The leader sends every acquire and release to each other agent, with its
+/// metadata: 100 acquires per second with 4 KiB each take 3.5 Mbit/s per agent. An agent whose link is slower for a while
+/// catches up later, and keeps its leases.
+///
 /// With slow disks, a grant takes one sync, and an election takes five. A leader whose commits take 200 ms or more hands over
 /// within seconds, if another voter would need less, and at most a quarter as long. The next leader stays for at least a minute.
 /// A leader that can't apply committed entries hands over after about 2 s, if a majority of the others can write. Slow DNS delays

@@ -26,7 +26,7 @@ impl AgentBuilder {
     ///
     /// The variables are those of `leasehold agent`: `LEASEHOLD_` and the flag in capitals, such as `LEASEHOLD_DISCOVER`,
     /// `LEASEHOLD_EXPECT` and `LEASEHOLD_DATA_DIR`. The name is `LEASEHOLD_AGENT_NAME`, and the secret `LEASEHOLD_SECRET`.
-    /// [Configuration](crate::operations::configuration#environment-variables) lists all of them. An empty variable counts as
+    /// The module `environment` lists all of them. An empty variable counts as
     /// not set, and an [unknown](crate::environment::unknown_variables) one gets a warning in the log. Paths are used as
     /// they are written: unlike the CLI, this expands no `~` and no variable in them, and refuses a missing path that has one.
     ///

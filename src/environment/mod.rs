@@ -2,7 +2,39 @@
 //!
 //! [`from_env`](crate::from_env), [`AgentBuilder::from_env`](crate::AgentBuilder::from_env) and
 //! [`ClientBuilder::from_env`](crate::ClientBuilder::from_env) read the same variables as the `leasehold` command.
-//! [Configuration](crate::operations::configuration#environment-variables) lists them.
+//! [Configuration](crate::operations::configuration#environment-variables) says how they relate to flags and files.
+//!
+//! # All variables
+//!
+//! | subject | variables | read by |
+//! | --- | --- | --- |
+//! | name and addresses | `LEASEHOLD_AGENT_NAME`, `LEASEHOLD_LISTEN`, `LEASEHOLD_ADVERTISE` | agents |
+//! | finding the cluster | `LEASEHOLD_DISCOVER`, `LEASEHOLD_EXPECT`, `LEASEHOLD_FOUNDER`, `LEASEHOLD_JOIN` | agents |
+//! | membership | `LEASEHOLD_ZONE`, `LEASEHOLD_LEARNER_ONLY`, `LEASEHOLD_LEAVE_ON_STOP`, `LEASEHOLD_VOTERS_MAX`, `LEASEHOLD_VOTERS_MIN`, `LEASEHOLD_DEAD_AFTER`, `LEASEHOLD_FORGET_AFTER` | agents |
+//! | storage and limits | `LEASEHOLD_DATA_DIR`, `LEASEHOLD_TTL`, `LEASEHOLD_TTL_MAX`, `LEASEHOLD_DANGER_HOLDERS_GONE`, `LEASEHOLD_PROFILE`, `LEASEHOLD_QUOTA` | agents |
+//! | who may connect | `LEASEHOLD_ALLOW_MEMBER`, `LEASEHOLD_ALLOW_CLIENT`, `LEASEHOLD_ALLOW_READER` | agents |
+//! | TLS | `LEASEHOLD_SECRET`, `LEASEHOLD_SECRET_FILE`, `LEASEHOLD_TLS_CA`, `LEASEHOLD_TLS_CERT`, `LEASEHOLD_TLS_KEY`, `LEASEHOLD_DANGER_PLAINTEXT` | agents and clients |
+//! | finding the cluster on one LAN | `LEASEHOLD_LAN` | agents and clients |
+//! | keeping fleets apart | `LEASEHOLD_CLUSTER_NAME` | agents and clients |
+//! | reaching the cluster | `LEASEHOLD_CONNECT`, `LEASEHOLD_TICKET`, `LEASEHOLD_TICKET_FILE` | clients |
+//! | HTTP, permissions, log | `LEASEHOLD_HTTP`, `LEASEHOLD_HTTP_TOKEN_FILE`, `LEASEHOLD_HTTP_READER_TOKEN_FILE`, `LEASEHOLD_DANGER_OPEN_READS`, `LEASEHOLD_PERMISSIONS`, `LEASEHOLD_LOG_FORMAT`, `RUST_LOG` | only `leasehold agent` |
+//! | the file of settings | `LEASEHOLD_CONFIG` | only the CLI |
+//! | one machine | `LEASEHOLD_LOCAL` for `--local` | the CLI's client commands, and `from_env` |
+//! | the directory of that cluster, and of the default secret | `LEASEHOLD_LOCAL_DIR` | agents and clients |
+//! | leases that end with their process | `LEASEHOLD_WILL_DIR` | agents and clients |
+//! | set by `run` for its command | `LEASEHOLD_NAME`, `LEASEHOLD_NAMES`, `LEASEHOLD_SUBTREES`, `LEASEHOLD_TOKEN`, `LEASEHOLD_LEASE_ID`, `LEASEHOLD_SLOT`, `LEASEHOLD_PROGRAM_ID` | the command; the last also by `run` and Python |
+//!
+//! # Misspelt variables
+//!
+//! An unknown variable gets a warning. But an agent refuses to start if that variable begins with, or is at most two typos
+//! from, a setting that the agent lacks and whose name has eight or more characters after `LEASEHOLD_`. Examples are
+//! `LEASEHOLD_DATADIR` and `LEASEHOLD_PERMISSIONS_FILE`.
+//!
+//! # A missing cluster
+//!
+//! `from_env` refuses an environment that names no cluster, because a server that has lost its variables must not get a private
+//! lock. It doesn't wait for a quorum. A warning in the log says why there is no cluster: after 15 s in a client, and after 35 s
+//! in a member. Python's `from_env` makes the same choice, but becomes a member through `per_host`, except on a LAN.
 
 #[cfg(feature = "tls")]
 mod agent_variables;

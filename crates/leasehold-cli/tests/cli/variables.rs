@@ -59,7 +59,7 @@ fn every_flag_of_an_agent_has_a_variable_that_gets_no_warning() {
         agent_flags.filter_map(|line| line.strip_prefix("      --")?.split(' ').next()).collect();
     assert!(flags.len() > 25, "{flags:?}");
     let manual =
-        fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/configuration.md")).unwrap();
+        fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../src/environment/mod.rs")).unwrap();
     for flag in flags {
         let name = if flag == "name" { "agent-name" } else { flag };
         let variable = format!("LEASEHOLD_{}", name.to_uppercase().replace('-', "_"));

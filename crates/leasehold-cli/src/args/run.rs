@@ -75,6 +75,11 @@ waits for the next one. The command finds the slot's time in LEASEHOLD_SLOT.
     those that are missed or have failed.
   - A `run` without --cron doesn't count for the slot.
 
+Late starts: a host whose clock is ahead of the leader's waits for its slot. A
+host that is cut off while it waits, and misses its turn, runs the job when it
+is back. If it dies instead, its turn counts as a failed run. The local cluster
+and test clusters also run the slot in which they were formed.
+
 Summer time: a fixed time such as `30 2 * * *` runs once on the days when the
 clocks change: after the missing hour, or in the first of the two. A time with
 * or / in its hour or minute goes on by the clock.
@@ -93,7 +98,8 @@ the process groups of the command and its descendants. It misses a group that
 is younger than a quarter of a second, and other users' processes unless `run`
 is root. A command that cgroup v1 has frozen is killed only at the thaw, and can
 run for a moment. Without a watchdog, a paused command can wake up and write
-after its successor, unless a fence stops it.
+after its successor, unless a fence stops it. If Linux refuses the timer, `run`
+says so and goes on, unless it has --watchdog.
 
 Other users: `run` can't end processes of another user. So it refuses sudo, su,
 doas and pkexec as the command. Use `sudo leasehold run …` instead. If a script
@@ -111,7 +117,8 @@ SIGTERM it lasts only for the grace period. After a failure, all descendants get
 SIGTERM, then SIGKILL after the grace period. With --leave-running, `run`
 releases the lease as soon as the command exits, and a service that it has
 started lives on. The service is still ended if the lease is lost before that,
-or if a signal kills the command.
+or if a signal kills the command. Under systemd, start a service with
+`systemctl`, or it ends with the unit.
 
 Signals: SIGTERM, SIGINT, SIGHUP, SIGQUIT, SIGUSR1, SIGUSR2, SIGWINCH and
 SIGCONT are passed on to the command's process group. Signals that were ignored

@@ -61,6 +61,30 @@ the server, for example in another container, it revokes the claims; with
 a revocation would end their claims, too. Such a claim stays until its server
 ends, and the hook tells the user what to release, and with which `caller`.
 
+Separate claims: in Claude Code, each session and subagent has its own claims
+until it ends, so a subagent can't edit what its parent has claimed. In Codex,
+each session has its own, and each subagent if Codex sends its id. In Gemini CLI
+and VS Code, each session has its own, and a subagent only if it passes
+`caller`. In Cursor, each chat has its own.
+
+Not enforced:
+  Claude Code  a session that starts in a folder without the settings
+  Gemini CLI   the same; subagents can edit each other's files, and their claims
+               stay until the session ends
+  Codex        it doesn't pass the folder of a shell command, so a patch there
+               may change another file of the same name; the hook warns
+  Cursor       completions with Tab; the end of a subagent, which has no id
+  VS Code      the end of a session: claims stay until they are released or the
+               server ends; it uses the settings of Claude Code
+The hook misses the claims of a workspace root that uses another cluster. Two
+hard links to one file are two claims. If leasehold is only in the user's
+settings, a clone inside the project has its own root: give its server and hook
+--root.
+
+Credentials: all sessions that use one ticket or certificate appear under its
+name. Gemini CLI hides LEASEHOLD_SECRET from its servers, so it needs
+--ticket-file or --secret-file.
+
 Differences between clients:
   Gemini CLI  paths that it completes, such as a.py or @src/a.py, are checked
   Codex       patches in a shell command are checked, also after `cd`

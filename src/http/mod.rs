@@ -72,6 +72,53 @@
 //! In the problem `held`, `holder.name` is the name that is in the way. If that name is free, but an earlier waiter needs it,
 //! `holder.waiter_ahead` names the waiter, and the other fields describe the lease that it waits for. A cluster whose format version
 //! is too old for several names answers such an acquire with `refused`.
+//!
+//! An error's `type` is a URL. Compare only the part after `#`, such as `held`, `waiting` or `ended`.
+//!
+//! # Other kinds of lease
+//!
+//! | for | add to the acquire |
+//! | --- | --- |
+//! | a shared lease | `"mode": "shared"` |
+//! | a semaphore | `"mode": "permits", "permits": 4` |
+//! | several names and subtrees, with one token | `names` and `subtrees` |
+//! | the first free name | `any_of` instead of `name`; the answer has the granted `name` |
+//! | a scheduled job | `cron` and `timezone`; the answer has the `slot`; if a wait has `ended`, ask again with its id as `unused_lease_id` |
+//!
+//! Give the job's `exit_code` to the release. Without one, the run has failed.
+//!
+//! A resource that can't keep a token can ask `/v1/is-current?name=orders&token=7`, with a reader's bearer token. The answer is
+//! `{"current": true}` or `{"current": false}`, both with the status 200.
+//!
+//! # Many waiters
+//!
+//! Each waiting acquire keeps a connection, and only the agent's open files limit their number.
+//! When those run short, an acquire that would have to wait gets the status 429, with its `position` in the queue. Send it
+//! again after the seconds in `Retry-After`, or to another agent.
+//!
+//! # Dead waiters
+//!
+//! The agent renews a waiter while its request is open. Meanwhile it probes the connection with TCP keepalive, and drops
+//! the request after 5 s without an answer. So if a machine dies with any number of waiters, they block the name for one
+//! ttl and 5 s together. A living waiter that is cut off for that long gets no answer, so give each request a timeout.
+//!
+//! A proxy answers these probes itself. Behind one, and in your own server, each dead waiter can add a whole ttl until its
+//! `wait_ms` is over. Turn TCP keepalive on there, or wait in steps of a few seconds.
+//!
+//! # Resuming a watch
+//!
+//! To resume at any agent, send the last `id` as the header `Last-Event-ID`. If the agent no longer has all later changes, you
+//! get the current leases, with `"lagged": true`. If they don't fit into one event, it has `"complete": false`, and `/v1/leases`
+//! lists them all.
+//!
+//! # Behind a proxy
+//!
+//! nginx passes each caller's bearer token on. If it asks for a password of its own, let it send a reader's bearer token
+//! instead, with `proxy_set_header Authorization "Bearer TOKEN";`. Watches turn nginx's buffering off, and send a
+//! keep-alive every 15 s.
+//!
+//! In a read without a bearer token, the header `Host` (`:authority` in HTTP/2) must be an IP address or `localhost`. In
+//! your own server, `HttpApi::allow_host` permits other names.
 
 mod access;
 mod connections;

@@ -255,6 +255,10 @@ impl AgentBuilder {
 
     /// The address to listen on, `host:port`. With port 0 the system chooses a free port; then set
     /// [`advertise`](Self::advertise) too.
+    ///
+    /// Tunnels and overlay networks sometimes drop large packets silently. On Linux, agents and clients avoid the fault with
+    /// small packets, also on the HTTP port. If neither end of a connection is leasehold on Linux, as between a proxy and its
+    /// HTTP clients, the MTU must be right.
     pub fn listen(mut self, address: impl Into<String>) -> Self {
         self.listen = Some(address.into());
         self

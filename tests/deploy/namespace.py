@@ -31,6 +31,13 @@ HEADINGS = {
     "memory": "Agents in a StatefulSet",
     "volumes": "StatefulSet with volumes",
 }
+# Relative to docs/.
+KUBERNETES_README = "../deploy/kubernetes/README.md"
+
+
+def documented_recipe(variant, number=0):
+    """A block of commands for a folder in deploy/kubernetes/. The manual has only those of the usual case."""
+    return documented("deployment.md" if variant == "embedded" else KUBERNETES_README, HEADINGS[variant], number)
 
 
 def is_ready(pod):
@@ -57,7 +64,7 @@ class Namespace:
         self.kubectl("create", "namespace", self.name)
         self.kubectl("label", "namespace", self.name, "pod-security.kubernetes.io/enforce=restricted")
         self.kubectl("config", "set-context", "--current", "--namespace", self.name)
-        recipe = documented("deployment.md", HEADINGS["embedded" if self.app == "app" else "memory"])
+        recipe = documented_recipe("embedded" if self.app == "app" else "memory")
         for create_secret in recipe.splitlines()[:-1]:
             self.shell(create_secret)
         self.holders = Holders(self.addresses if self.app == "app" else dict)
@@ -101,7 +108,7 @@ class Namespace:
             target = {"kind": "Deployment|StatefulSet|CronJob"}
             text += f"patches: {json.dumps([{'target': target, 'patch': json.dumps(patch)}])}\n"
         file.write_text(text)
-        self.shell(documented("deployment.md", HEADINGS[variant]).splitlines()[-1])
+        self.shell(documented_recipe(variant).splitlines()[-1])
 
     def pods(self, label=None):
         pods = self.request(f"pods?labelSelector={LABEL}={label or self.app}")["items"]

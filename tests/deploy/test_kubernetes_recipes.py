@@ -9,7 +9,7 @@ from base64 import b64encode
 from urllib.request import Request, urlopen
 
 import pytest
-from namespace import HEADINGS, MISSING_IMAGE, RECOVERY_S, Namespace
+from namespace import KUBERNETES_README, MISSING_IMAGE, RECOVERY_S, Namespace, documented_recipe
 from support import documented, wait_for
 
 
@@ -48,7 +48,7 @@ def test_stateful_set_of_the_last_release_is_upgraded_named_and_drained(stateful
     with stateful_set.keeping_leases():
         stateful_set.apply(variant)
         if variant == "volumes":
-            stateful_set.shell(documented("deployment.md", HEADINGS[variant], 1))
+            stateful_set.shell(documented_recipe(variant, 1))
         assert stateful_set.settle("the upgrade") > token
         stateful_set.drain()
     assert own_status(stateful_set, f"--cluster-name=leasehold.{stateful_set.name}")["has_quorum"]
@@ -69,7 +69,7 @@ def test_stateful_set_shows_its_dashboard_and_scales(stateful_set):
     stateful_set.apply("memory")
     token = stateful_set.settle("the first start")
 
-    print_password, port_forward = documented("deployment.md", "The dashboard of a StatefulSet").splitlines()
+    print_password, port_forward = documented(KUBERNETES_README, "The dashboard of a StatefulSet").splitlines()
     password = subprocess.check_output(print_password, shell=True, env=stateful_set.environment).strip()
     headers = {"Authorization": f"Basic {b64encode(b'me:' + password).decode()}"}
     command = shlex.split(port_forward)
@@ -83,7 +83,7 @@ def test_stateful_set_shows_its_dashboard_and_scales(stateful_set):
             forward.terminate()
 
     with stateful_set.keeping_leases():
-        stateful_set.shell(documented("deployment.md", "Scaling the StatefulSet"))
+        stateful_set.shell(documented(KUBERNETES_README, "Scaling the StatefulSet"))
         assert stateful_set.settle("scaling") > token
     assert "leasehold-4" in stateful_set.leasehold("members")
 

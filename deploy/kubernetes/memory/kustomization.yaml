@@ -1,4 +1,4 @@
-# Three agents that keep everything in memory. docs/deployment.md says how to create their secret.
+# Three agents that keep everything in memory. ../README.md says how to create their secret.
 # The pods meet the Pod Security Standard `restricted`.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization

@@ -4,7 +4,7 @@ metadata:
   name: leasehold
 spec:
   # A rolling update of parallel pods stops the next one although another is down, which costs the quorum, and so all leases.
-  # docs/deployment.md has the steps for an update. If a StatefulSet with rolling updates refuses this, change its strategy first:
+  # ../README.md has the steps for an update. If a StatefulSet with rolling updates refuses this, change its strategy first:
   #
   #   kubectl patch statefulset leasehold --patch '{"spec": {"updateStrategy": {"type": "OnDelete", "rollingUpdate": null}}}'
   updateStrategy:

@@ -119,6 +119,24 @@
 //!
 //! In a read without a bearer token, the header `Host` (`:authority` in HTTP/2) must be an IP address or `localhost`. In
 //! your own server, `HttpApi::allow_host` permits other names.
+//!
+//! # Access
+//!
+//! | the caller connects | protocol | credentials | `/metrics` |
+//! | --- | --- | --- | --- |
+//! | to a port on loopback | HTTP | a bearer token | open |
+//! | from and to localhost, as through a port-forward, and the agent has only a secret | HTTP | a bearer token | open |
+//! | in any other way | HTTPS | a bearer token or certificate | needs them, too |
+//!
+//! `--danger-open-reads` lets the callers of the first two rows read everything without credentials.
+//!
+//! In your own server, mount `HttpApi::new(&agent).token(token).router()`. The router knows callers on loopback by axum's
+//! `ConnectInfo<SocketAddr>`, and `protect_reads` closes `/metrics` for them, too. `danger_open_reads` lets every caller
+//! read, which suits a server with a login of its own.
+//!
+//! A browser asks for a password: enter a bearer token and any user name, which permits only reading. A browser can't
+//! verify an agent that has a secret, so use a port-forward in an untrusted network. Agents refuse web pages of other
+//! origins.
 
 mod access;
 mod connections;

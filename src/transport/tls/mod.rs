@@ -76,6 +76,14 @@ use crate::{
 /// or [`ClientBuilder::connect`], which report everything that is wrong. After that the files are read again from time
 /// to time, so certificates can be replaced without a restart. Clones share the certificates that were read.
 ///
+/// To renew a certificate, run `leasehold certs issue` again with `--replace`, and replace its files. Agents warn 30 days before
+/// a certificate in the chain expires. They ignore the dates in `ca.crt`. To replace the authority, finish each of these steps
+/// on all agents and clients before the next:
+///
+/// 1. Append the new authority to `ca.crt`.
+/// 2. Issue all certificates with the new authority.
+/// 3. Remove the old authority from `ca.crt`.
+///
 /// ```no_run
 /// # async fn start() -> leasehold::Result<()> {
 /// use leasehold::{Agent, security::Tls};

@@ -49,6 +49,15 @@ pub(super) type SecretBits = [u8; 32];
 /// let agent = Agent::builder("a").listen("10.0.0.1:7101").founders(founders).secret(secret).start().await?;
 /// # agent.shutdown().await; Ok(()) }
 /// ```
+///
+/// # The default secret
+///
+/// Without credentials, agents and clients accept only loopback addresses, and share a secret that only their user can
+/// read. The first of them creates it as `~/.local/state/leasehold/default-secret`, or in the directory that
+/// `LEASEHOLD_LOCAL_DIR` names. The home directory is that of the user database, whatever `HOME` says.
+///
+/// A process refuses to start if it can't have that file, as without a home directory, under systemd's `ProtectHome`, or on
+/// other systems than Linux and macOS. Give it a secret then, and also if containers share a network but no home.
 #[derive(Clone)]
 pub struct Secret {
     shared: Arc<SharedSecret>,

@@ -129,6 +129,26 @@ const INIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// let filter = Targets::new().with_target("leasehold", LevelFilter::INFO);
 /// tracing_subscriber::registry().with(tracing_subscriber::fmt::layer()).with(filter).init();
 /// ```
+///
+/// In production, use a writer that drops lines when its reader falls behind, such as
+/// `tracing_appender::non_blocking`:
+///
+/// ```text
+/// let (writer, _flushes_at_exit) = tracing_appender::non_blocking(std::io::stderr());
+/// let filter = Targets::new().with_target("leasehold", LevelFilter::INFO);
+/// tracing_subscriber::registry().with(fmt::layer().with_writer(writer)).with(filter).init();
+/// ```
+///
+/// This filter shows only leasehold's lines, as `RUST_LOG=leasehold=info` does. If your filter has a level for all crates,
+/// add `openraft=error`: openraft writes over a hundred lines at each start, and warns ten times a second while a member is
+/// dead.
+///
+/// Healthy starts and shutdowns warn only of a lost majority, a risky setting or an
+/// overloaded machine.
+///
+/// A holder warns when it loses a renewed lease or a leadership. The leader logs each expiry at `info`, with the name, the
+/// holder and the cause. Agents also warn of an unreachable voter, and of a start that keeps waiting. A repeated warning
+/// slows down to one line a minute, and counts the omitted lines in `not_logged`.
 #[derive(Clone)]
 #[must_use = "dropping the last clone stops the agent, and ends its leases"]
 pub struct Agent {

@@ -137,6 +137,11 @@
 //! A browser asks for a password: enter a bearer token and any user name, which permits only reading. A browser can't
 //! verify an agent that has a secret, so use a port-forward in an untrusted network. Agents refuse web pages of other
 //! origins.
+//!
+//! # Dashboard
+//!
+//! Click a name to see its queue, and whether a revocation can kill its holder. The dashboard loads 10,000 names at a time,
+//! and shows only the shard groups among them.
 
 mod access;
 mod connections;
@@ -261,6 +266,8 @@ impl HttpApi {
 
     /// The content of `/metrics`: usually that of an exporter for the crate `metrics`, in the text format of Prometheus. It
     /// is called for each request, after the gauges for the state of the agent were set.
+    ///
+    /// The exporter must use version 0.25 of that crate, or it gets nothing. It needs the feature `metrics`.
     pub fn metrics(mut self, render: impl Fn() -> String + Send + Sync + 'static) -> Self {
         self.metrics = Some(Arc::new(render));
         self

@@ -35,6 +35,50 @@
 //!
 //! After a crash at any point, the directory has either its old or its new content (`storage/atomic_replace.rs`). The
 //! old content is kept beside the new one.
+//!
+//! # Copies that an agent can't recognize
+//!
+//! A starting agent checks whether its data directory was copied, moved or restored. The check misses the clone of a virtual
+//! machine in which an agent runs. It can miss a disk snapshot if:
+//!
+//! - the cluster has one member, or had one member when the snapshot was taken;
+//! - no other up-to-date member answers when the agent starts;
+//! - the agent stopped within ten minutes of the snapshot, and the leader has changed since.
+//!
+//! A backup has the same risk if you restore it:
+//!
+//! - into the existing files, as with `cp` or `rsync --inplace`, after a crash or kill;
+//! - over a directory whose agent has warned that it can't write the file `seal`;
+//! - over a directory that release 0.1.4 or older used last;
+//! - on a file system where `stat` shows no "Birth".
+//!
+//! # Rehearsing a recovery
+//!
+//! Leave the real cluster running, and **give the copy its own secret** and address:
+//!
+//! ```text
+//! leasehold secret > rehearsal-secret
+//! leasehold disaster-recovery recover --data-dir copy --holders-gone --advertise 127.0.0.1:7201
+//! leasehold agent --data-dir copy --discover 127.0.0.1:7201 --expect 1 --secret-file rehearsal-secret
+//! ```
+//!
+//! With the real secret, clients and agents that find the copy can follow it instead of the real cluster. Never use the
+//! copy's tokens on real storage: its fence would then refuse the real cluster.
+//!
+//! Delete the copy afterwards.
+//!
+//! # If the lost quorum comes back
+//!
+//! Old agents that reach the recovered cluster set their old data aside, and join it as new members. If a quorum of them runs
+//! out of its reach, both clusters grant leases: that is split brain. When the two meet, their agents log "split brain after a
+//! disaster recovery", and `leasehold status` fails. From then on, the recovered cluster grants nothing while the old cluster
+//! has leases. Neither gives way, so you must act. If the recovery was a rehearsal or a mistake, stop its agents. Otherwise:
+//!
+//! 1. Stop all agents of the old cluster at once.
+//! 2. Start them again. They join the recovered cluster, which grants nothing until their leases have ended.
+//!
+//! Two recovered directories of one cluster are split brain, too. Restart the first recovery's agents with empty data
+//! directories.
 
 use std::{
     io,

@@ -106,6 +106,44 @@ pub enum Migration {
 /// }
 /// # Ok::<(), leasehold::errors::StorageError>(())
 /// ```
+///
+/// # Upgrading from 0.1.8 or earlier
+///
+/// The data directories of these releases need no call of this function. Programs and scripts need the upgrade steps of the
+/// releases in between: `git show 6a74cedf:CHANGELOG.md` prints those of 0.2.0, and leads to the earlier ones. Stored data needs
+/// these steps, and an old fence needs those of the next section or of the manual's page on upgrades:
+///
+/// - Replace `--memory-ttl-max` by `--ttl-max`, with the same value in memory or with `--expect`. Otherwise leave it out,
+///   or give a value that covers your longest ttl, because `--ttl-max` limits the ttl with data directories, too.
+/// - If a user of `--local` has no home directory, set `LEASEHOLD_LOCAL_DIR` to the old directory, which the error names.
+/// - Give the agents the cluster name that they had, even if a newer Compose file or manifest sets another.
+/// - For coding agents, repeat your `leasehold hook --install` command. If it refuses a hook, remove that, and run it again.
+/// - If a StatefulSet with volumes refuses the update strategy, apply the patch in
+///   `deploy/kubernetes/volumes/data-directory.yaml`.
+/// - If one PostgreSQL database has several tables `leasehold_leases`, grant the oldest one to all roles, or name each
+///   program's table with `StoreLease::postgres_with_table`.
+/// - Agents on one host count as one zone, so the leader may move votes once after an upgrade from
+///   0.1.6 or earlier. Give each pod its node as `--zone`, because pods on one node have different addresses. If one host
+///   has three of five agents, five voters can become three; `--voters-min 5` prevents that.
+/// - Give every agent a list of all agents that may vote, if some have joined a shorter list of founders.
+/// - If agents in memory have voted beside agents with data directories, give them `--learner-only`.
+/// - An agent that has run alone refuses to start if its list leads to another working cluster. Correct
+///   that list, or give the agent an empty data directory. This doesn't apply to agents with hints.
+///
+/// # Fences from the manual of 0.1.4 or earlier
+///
+/// **A token in the metadata of an S3 object doesn't fence it:** a late write can replace an acknowledged one. If you have
+/// copied that recipe:
+///
+/// 1. Stop all its writers, which would overwrite a token in the content.
+/// 2. Stop the readers, too: the object gets a first line with the token.
+/// 3. Change both to `FencedObject`. Under the lease, call its function `adopt` once, which
+///    keeps the content but not the metadata.
+/// 4. Start the writers, which call `open`, and the readers, which call `read`.
+///
+/// For a fence in SQL, set the timeouts for a dead holder on each connection. On MariaDB and
+/// MySQL, also add the column `writes`, and increment it in each statement. Commit the token before your first read.
+/// `SqlFence` needs `writes` on every database, and the steps of "Upgrading the table of 0.1.5" in the manual.
 pub fn migrate(data_dir: impl AsRef<Path>) -> Result<Migration, StorageError> {
     migrate_path(data_dir.as_ref())
 }

@@ -27,7 +27,7 @@
 //! member. Otherwise all members may have been moved to other disks at once, and if all became new members, the cluster
 //! would be lost. So the agent refuses to start, and an operator decides.
 //!
-//! `docs/recovery.md` lists the copies that can't be recognized.
+//! The module `disaster_recovery` lists the copies that can't be recognized.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -79,6 +79,23 @@
 //!
 //! Two recovered directories of one cluster are split brain, too. Restart the first recovery's agents with empty data
 //! directories.
+//!
+//! # When two clusters meet
+//!
+//! Usually the agents of the older cluster, which has the smaller tokens, join the newer cluster by themselves. With complete
+//! lists, a voter follows only a cluster whose list has it. So a *trial*, which an agent has started with a shorter list, never
+//! replaces the working cluster. It stops when that cluster calls. But a trial with several voters looks like a successor once
+//! its data directories get the full list, so empty them first.
+//!
+//! In these cases both clusters remain, and you must act:
+//!
+//! | situation | what to do |
+//! | --- | --- |
+//! | The newer cluster has no quorum. An old agent that restarts from its data directory waits, and names the newer agents. | Stop the newer agents, unless their cluster is meant to take over. |
+//! | Two fleets share a secret and a cluster name, and neither DNS name lists an agent of the other. Their logs warn. | Give each fleet its own secret or cluster name. |
+//! | Each cluster's list lacks voters of the other. `leasehold status` warns. | Stop the unwanted cluster. |
+//! | One cluster runs only at the IPv6 addresses of a name, and the other at its IPv4 addresses. Nothing warns. | Stop the unwanted cluster, and give every agent an IPv4 record, or none. |
+//! | After a disaster recovery, the old cluster has a quorum again. | Stop one cluster, as above. |
 
 use std::{
     io,

@@ -74,6 +74,27 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(28);
 /// client.close().await;
 /// # Ok(()) }
 /// ```
+///
+/// # Coming from another lock service
+///
+/// The table names the methods of `Agent`.
+///
+/// | you use | in leasehold | difference |
+/// | --- | --- | --- |
+/// | etcd `Mutex`, Curator `InterProcessMutex`, Redisson `getLock`, `pg_advisory_lock` | `Agent::acquire`, `Agent::try_acquire`, `LeaseRequest::wait_at_most` | not reentrant |
+/// | a session with a TTL; `LeaseDuration` | `LeaseRequest::ttl` | no sessions: each lease has its own ttl |
+/// | `session.Done()` | `Lease::lost`, `Lease::check` | gives a reason; there is no state "suspended" |
+/// | a revision, `czxid`, `LockIndex` | `Lease::token` | also grows when the cluster is created anew |
+/// | `Campaign`, `LeaderLatch`, `RunOrDie` | `Election`, `Election::lead_gracefully` | no `Proclaim`; the process goes on after a loss |
+/// | `OnStoppedLeading`, `IsLeader`, `OnNewLeader` | `Leadership::lost`, `Leadership::is_leader`, `Election::observe` | `is_leader` is never true after the deadline |
+/// | Redisson `tryLock` with a lease time | `LeaseRequest::without_renewal` | renewal is the default |
+/// | a read-write lock | `Mode::Shared` | no downgrade from writer to reader |
+/// | a semaphore | `Mode::Permits` | holders with different limits exclude each other |
+/// | `InterProcessMultiLock` | several names | all at once, with one token |
+/// | Consul's `LockDelay` | `LeaseRequest::lock_delay` | off by default |
+/// | `consul lock` | `leasehold run` | kills the command before the lease expires |
+/// | `forceUnlock` | `Agent::revoke` | the name stays until the old holder releases it, or it expires |
+/// | etcd `Watch` from a revision | `Agent::watch`, `Watch::since` | only leases; a slow watcher gets the current state |
 #[derive(Clone)]
 #[must_use = "dropping the last clone closes the client, and ends its leases"]
 pub struct Client {

@@ -96,6 +96,28 @@ use crate::{
 ///
 /// [`AgentBuilder::start`]: crate::AgentBuilder::start
 /// [`ClientBuilder::connect`]: crate::ClientBuilder::connect
+///
+/// # Security features
+///
+/// - **TLS 1.3 only,** with rustls and ring. Both sides must show a certificate of the cluster's own authority. There is no
+///   session resumption and no early data. The processes of a cluster exchange keys only with X25519. The HTTP listener also
+///   supports P-256, and the clients of other systems P-256 and P-384.
+/// - **A secret has 256 random bits,** and other texts are refused. HKDF-SHA-256 derives an Ed25519 authority from it, with
+///   which each process signs a certificate for its own random P-256 key. The secret is never sent, and is in no log, error
+///   or command line. A handshake shows a hash of the authority's public key, so an observer can recognize the cluster.
+/// - **A ticket contains a certificate with its key,** and not the secret. It can't make other tickets or answer as an
+///   agent. It ends when it expires or its secret is replaced.
+/// - **Certificates name their owner and its role.** An agent checks the role at each request, and with `--permissions`
+///   also the names of leases. The same code checks requests over HTTP.
+/// - **A client can be excluded within seconds,** even on open connections.
+/// - **There is no plaintext without `--danger-plaintext`.** Without credentials, agents and clients use only loopback,
+///   with a secret that only their user can read. With that flag, a secret protects nothing: combine them only while
+///   moving to a secret. The one exception is a test cluster that is built without `tls`.
+/// - **A lease id is a secret** of 128 bits, of which at least 111 are random. Only the process that acquired the lease has
+///   it, and renewing or releasing needs it. Logs and errors show only its first 8 digits.
+/// - **Quotas** limit connections, requests, leases and memory for each client and in total. One client's flood doesn't
+///   delay the renewals of others.
+/// - **Decoders** never allocate more than the input justifies. The checks before a release fuzz them.
 #[derive(Clone)]
 pub struct Tls {
     shared: Arc<SharedTls>,

@@ -10,6 +10,22 @@
 //! elsewhere. Both dereference to [`ClusterHandle`], which acquires a [`Lease`] or joins an [`Election`]. The module
 //! [`write_leases`] has the interface for one writer. [A table](guide::leases#lease-election-or-write-lease) says which to use.
 //!
+//! ## Features
+//!
+//! The library needs a tokio runtime. Of these features, only `tls` is on by default:
+//!
+//! | feature | adds |
+//! | --- | --- |
+//! | `tls` | TLS with a secret or certificates, and the module `local`; without it, agents and clients on TCP need `danger_plaintext` |
+//! | `lan` | agents and clients find each other with mDNS; it includes `tls` |
+//! | `cron` | scheduled jobs, also over HTTP, with the rules of all time zones |
+//! | `http` | leases over HTTP, health probes and the dashboard |
+//! | `metrics` | metrics through the crate `metrics` |
+//! | `chaos` | simulated clusters with injected faults, to test your program |
+//! | `object_store-0_14` | a fenced object in S3 or another store of the crate `object_store` 0.14 |
+//! | `dynamodb`, `etcd`, `postgres`, `redis`, `zookeeper` | write leases from these systems; `etcd` needs `protoc` to build (Debian: protobuf-compiler and libprotobuf-dev) |
+//! | `conformance` | the tests that every write-lease provider must pass |
+//!
 //! ## Files in the repository
 //!
 //! This documentation has the [user guide](guide) and the [operations guide](operations). The other files that they link to are
@@ -114,7 +130,6 @@ pub mod guide {
     pages! {
         alternatives: "alternatives.md",
         fencing: "fencing.md",
-        getting_started: "getting-started.md",
         guarantees: "guarantees.md",
         http: "http.md",
         install: "install.md",
@@ -125,6 +140,10 @@ pub mod guide {
         testing_your_program: "testing-your-program.md",
         write_leases: "write-leases.md",
     }
+
+    // The path of the tutorial in earlier releases.
+    #[doc(hidden)]
+    pub use self::service as getting_started;
 }
 
 /// The pages of the manual for operators. The [front page](crate#documentation) has the index.

@@ -16,7 +16,7 @@ def documented(heading: str) -> list[str]:
 def test_readme_and_tutorial_have_the_commands_for_a_clone() -> None:
     library, program, _ = documented("From a clone")
     assert library in block(README, "text", "cargo add").splitlines()
-    assert program in block(TUTORIAL, "text", "cargo install").splitlines()
+    assert f"`{program}`" in TUTORIAL.read_text()
 
 
 @pytest.mark.parametrize("heading", ["From a clone", "From a git URL"])

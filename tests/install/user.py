@@ -12,7 +12,8 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 TARGET = (ROOT / os.environ.get("CARGO_TARGET_DIR", "target")).resolve()
 README = ROOT / "README.md"
-TUTORIAL = ROOT / "docs/getting-started.md"
+INSTALL = ROOT / "docs/install.md"
+TUTORIAL = ROOT / "docs/service.md"
 PYTHON_README = ROOT / "bindings/python/README.md"
 EXAMPLE_SECONDS = 120
 BUILD_SECONDS = 1200
@@ -75,7 +76,7 @@ class User:
         self.run(f"'{sys.executable}' -m venv prefix")
 
     def run_shell_example(self) -> None:
-        script = block(TUTORIAL, "sh", "leasehold agent") + block(TUTORIAL, "sh", "kill -9")
+        script = block(INSTALL, "sh", "leasehold agent") + block(INSTALL, "sh", "kill -9")
         output = self.run(with_free_ports(script), EXAMPLE_SECONDS)
         assert len(tokens(output)) == 1, output
 

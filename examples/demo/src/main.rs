@@ -104,7 +104,7 @@ async fn demo() -> Result<()> {
          \x20 - a released lease went to the next agent at once.\n\
          \n\
          Next: the README shows the ten lines that your program needs, and\n\
-         docs/getting-started.md starts a cluster of your own.",
+         docs/service.md starts a cluster of your own.",
     )?;
     Ok(())
 }

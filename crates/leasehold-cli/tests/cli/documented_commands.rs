@@ -188,7 +188,7 @@ fn cluster_of_the_tutorial_grants_until_its_last_agent_ends() {
             kill $agent
             wait $agent
         done"#;
-    let blocks = texts(&repository().join("docs/getting-started.md"), Kind::Run);
+    let blocks = texts(&repository().join("docs/install.md"), Kind::Run);
     let start = blocks.iter().find(|block| block.contains("leasehold agent ")).unwrap();
     let (script, _) = with_free_addresses(&format!("{start}{ENDING}"));
     let output = paste(&script);

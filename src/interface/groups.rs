@@ -93,6 +93,12 @@ pub mod write_leases {
 }
 
 /// The error of each kind of call. `?` converts each to [`Error`](crate::Error), and each has `is_retryable`.
+///
+/// After `Unknown`, the library cancels the acquire in the background, and the name is free within the ttl. While there is no quorum,
+/// calls with a time limit return `Unavailable` or `Unknown`.
+///
+/// To tell an overload from a missing majority, match `detail.cause()` of these two errors against `Cause`. Don't search messages,
+/// because any release may reword them.
 pub mod errors {
     #[cfg(feature = "object_store-0_14")]
     pub use crate::lease::ObjectError;

@@ -125,6 +125,15 @@ impl LeaseRequest {
     /// A fleet with `--expect` refuses a ttl above its [`--ttl-max`](crate::operations::cluster#the-longest-ttl). Raising `--ttl`
     /// doesn't raise that limit.
     ///
+    /// The ttl also limits how slow the network may be. `ARCHITECTURE.md` has the formulas.
+    ///
+    /// | you need | longest round trip of the network |
+    /// | --- | --- |
+    /// | leases with a ttl of 12 s or more | 1.5 s |
+    /// | leases with the default ttl | 1.2 s |
+    /// | the default ttl with `leasehold run`, which signals its command early (`--grace`) | 0.7 s |
+    /// | the default ttl despite lost packets or the leader's death | 0.4 s |
+    ///
     /// [`Timing::ttl_min`]: crate::settings::Timing::ttl_min
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
@@ -210,6 +219,8 @@ impl LeaseRequest {
     /// other loss, such as a revocation, ends the renewals, and so leads to the same kill. The renewals in the background come
     /// every 23 % of the ttl.
     ///
+    /// An outage can begin just before a renewal, so the lease is only sure to survive an outage of 46 % of its ttl.
+    ///
     /// The program *gives the lease up* when it releases it, drops it, or transfers it successfully. **A program that keeps a lost
     /// lease in a variable is killed.** A revocation, [`Lease::leave_to_expire`] and a stop of the agent or client neither disarm the
     /// watchdog nor free the name.
@@ -237,6 +248,7 @@ impl LeaseRequest {
     /// - The lease survives a shorter outage than without a watchdog: 46 % of its ttl instead of two thirds. A suspend of the machine
     ///   that outlasts the lease kills the process when the machine wakes up.
     /// - The kill stops neither a child process nor a request that is on its way to another machine.
+    /// - The database must survive a crash. uni-db 4.1.1 can lose commits in a plain crash, with or without the watchdog.
     /// - A large process takes time to die, so the next holder should retry the resource's file lock for a moment. A process
     ///   that cgroup v1 has frozen never runs again, but keeps its file locks until it is thawed.
     /// - The promise excludes a release by the lease id from elsewhere, and the causes of
@@ -254,13 +266,40 @@ impl LeaseRequest {
     ///
     /// An agent of the same cluster and user on this machine notices the end. Without one, the next agent or client that starts here does.
     /// That needs Linux. Where it can't work, the lease lasts for its ttl, and one warning says why.
-    /// [Containers share a folder](crate::guide::leases#ending-a-lease-with-its-process).
+    ///
+    /// ```rust,no_run
+    /// async fn write(cluster: &leasehold::ClusterHandle) -> leasehold::Result<()> {
+    ///     let lease = cluster.lease("orders.db").watchdog().ends_with_process().acquire().await?;
+    ///     // Open the database. Its own file lock may outlast the last holder for a moment, so retry.
+    ///     lease.release().await?;
+    ///     Ok(())
+    /// }
+    /// ```
+    ///
+    /// # Wills
+    ///
+    /// The process writes its lease ids into the locked file, its *will*.
+    ///
+    /// | on the holder's machine | the name is free |
+    /// | --- | --- |
+    /// | an agent of the same cluster, user and folder runs, as with `local` and Python's `per_host` | when the kernel has freed the memory of the process, which takes longer for a large one |
+    /// | no such agent runs | when the next such agent or client starts, or after the ttl |
+    /// | the machine dies, or is cut off | after the ttl |
+    ///
+    /// Wills are in `/dev/shm/leasehold-wills-UID`, which the containers of a Kubernetes pod share. For other containers, mount
+    /// one folder into those of the holders **and of the agent**, name it in `LEASEHOLD_WILL_DIR` for all, and run them as one
+    /// user. The folder must be on a tmpfs or a local disk, not in a container's own file system or on the network. systemd
+    /// deletes a user's files in `/dev/shm` at the last logout, so also name a folder for a program that outlasts it.
+    ///
+    /// If a will can't be written, the lease lasts for its ttl, and a warning says why. No holder can know whether an agent
+    /// watches its folder, so test that once: after a kill, `leasehold history` must say "its process had ended". Don't use the
+    /// option in a process that is checkpointed and restored.
     ///
     /// # Hazards
     ///
     /// **All work under the lease must be in this process, or be fenced.** A child process, a pending write of io_uring, or a statement
     /// that a database server still runs, can outlast this process. It would then overlap with the next holder.
-    /// A [`watchdog`](Self::watchdog) doesn't prevent that.
+    /// A [`watchdog`](Self::watchdog) doesn't prevent that. That is why the option is off by default, and why `leasehold run` lacks it.
     pub fn ends_with_process(mut self) -> Self {
         self.ends_with_process = true;
         self
@@ -302,6 +341,22 @@ impl LeaseRequest {
     ///
     /// A [`Fence`](crate::Fence) orders only *exclusive* leases. Of several leases that are held at the same time, it
     /// accepts only the newest. So use shared leases for reads, and permits for work that needs no order.
+    ///
+    /// ```rust,no_run
+    /// use leasehold::{ClusterHandle, leases::Mode};
+    ///
+    /// async fn read(cluster: &ClusterHandle) -> leasehold::Result<()> {
+    ///     let reader = cluster.lease("catalog").mode(Mode::Shared).acquire().await?;
+    ///     let permit = cluster.lease("downloads").mode(Mode::Permits { of: 4 }).acquire().await?;
+    ///     Ok(())
+    /// }
+    /// ```
+    ///
+    /// Shared leases make a readers-writer lock, whose writers take exclusive leases. A new reader queues behind a waiting writer, so
+    /// writers don't starve.
+    ///
+    /// Permits make a semaphore. All holders must give the same total. A request with another total waits until all holders have
+    /// ended, and later requests wait behind it.
     pub fn mode(mut self, mode: Mode) -> Self {
         self.mode = mode;
         self
@@ -309,7 +364,7 @@ impl LeaseRequest {
 
     /// Keeps everybody out of the name for some time after the lease has *expired*, because its holder died or lost
     /// its connection. Requests that the holder sent before may still arrive in this time, at a resource without a
-    /// fence.
+    /// fence. The delay slows failover, and makes an overlap less likely but not impossible.
     ///
     /// Default: no delay. Maximum: 24 h. Only for exclusive leases. A lease that is released while it is valid has no delay.
     /// A lost lease has it, even if the program releases or drops it. After a change of leader, the delay starts again.

@@ -164,8 +164,11 @@ impl ClusterHandle {
 
     /// A request for one lease on all of these names, with one token. [`subtree`](LeaseRequest::subtree) adds subtrees.
     ///
-    /// Such a lease is a *set*. It gets all names at once, and holds nothing while it waits. So callers that need one set at a
-    /// time never deadlock, in whatever order they list their names. [`LeaseRequest::program`] explains the order of waiters.
+    /// Such a lease is a *set*, and is granted, renewed and lost as a whole. Two leases conflict if they cover a common name, unless
+    /// both are shared.
+    ///
+    /// A set gets all names at once, and holds nothing while it waits. So callers that need one set at a time never deadlock, in whatever
+    /// order they list their names. [`LeaseRequest::program`] explains the order of waiters.
     ///
     /// A set is exclusive or shared, and has at most 1,024 names and subtrees, with 64 KiB together. Permits, a lock delay, a
     /// transfer and `cron` are refused. The token of an exclusive set can fence each of its names. To acquire or revoke a
@@ -201,8 +204,40 @@ impl ClusterHandle {
     /// If no name is free, `acquire` waits in the queues of all names, and `try_acquire` fails. Permits, a lock delay and a
     /// transfer are possible; subtrees and `cron` are refused.
     ///
-    /// The cluster doesn't remember which names are done, so this is no job queue. To divide names evenly, use
+    /// The cluster doesn't remember which names are done, so this alone is no task queue. To divide names evenly, use
     /// [`shards`](Self::shards).
+    ///
+    /// ```rust,no_run
+    /// async fn sets(cluster: &leasehold::ClusterHandle) -> leasehold::Result<()> {
+    ///     let transfer = cluster.lease_all(["accounts/7", "accounts/3"]).acquire().await?; // both, or neither
+    ///     transfer.release().await?;
+    ///     let build = cluster.lease("Cargo.lock").subtree("src").acquire().await?;
+    ///     build.release().await?;
+    ///     let gpu = cluster.lease_any(["gpu/0", "gpu/1"]).acquire().await?;
+    ///     println!("using {}", gpu.name());
+    ///     Ok(())
+    /// }
+    /// ```
+    ///
+    /// # A task queue
+    ///
+    /// Keep the tasks and their results in your database. A lease only says who works on a task now. Each worker repeats these
+    /// steps:
+    ///
+    /// 1. **List** the oldest unfinished tasks, more of them than there are workers.
+    /// 2. **Claim** one with `lease_any(names).try_acquire()`. If all are held, pause and list again.
+    /// 3. **Read the task again,** because another worker may have finished it since you listed it. Run
+    ///    `UPDATE task SET token = ?2 WHERE id = ?1 AND token < ?2 AND result IS NULL` with the lease's token.
+    ///    If that changes no row, skip the task.
+    /// 4. **Work** under `Lease::guard`.
+    /// 5. **Store the result** if the task still has your token. Only then release the lease.
+    ///
+    /// **A task can run twice:** a worker can die or be cut off between its work and its report. So make other effects
+    /// idempotent, or fence them. With `LeaseRequest::ends_with_process`, the task of a crashed worker doesn't wait
+    /// for the ttl.
+    ///
+    /// `examples/task-queue/` is a complete program: five peers with embedded agents, one writer for a SQLite file, and a
+    /// simulation.
     pub fn lease_any(&self, names: impl IntoIterator<Item = impl AsRef<str>>) -> LeaseRequest {
         LeaseRequest::new(self.context.clone(), RequestedNames::any(names))
     }

@@ -135,6 +135,18 @@ impl Election {
     /// for the lease's deadline. For a quick handover, drop this future before the stop. For work that blocks or spawns, use
     /// [`lead_gracefully`](Self::lead_gracefully), which hands over as soon as the work has ended.
     ///
+    /// ```rust,no_run
+    /// use leasehold::{ClusterHandle, Token};
+    ///
+    /// async fn schedule(cluster: &ClusterHandle) -> leasehold::Result<()> {
+    ///     let election = cluster.election("scheduler")?;
+    ///     election.lead_while("10.0.0.7:8080", run_jobs).await?;
+    ///     Ok(())
+    /// }
+    ///
+    /// async fn run_jobs(token: Token) { /* runs only in the elected leader */ }
+    /// ```
+    ///
     /// Cancel-safe: dropping the future withdraws the candidate, or resigns in the background.
     ///
     /// # Errors

@@ -155,6 +155,15 @@ pub(crate) const DROPPED_WORK: &str = "a lease is left to expire, because `guard
 /// }
 /// # fn main() {}
 /// ```
+///
+/// # Waiters and restarts
+///
+/// A waiter renews its place in the queue as a holder renews its lease. A dead waiter expires one ttl after its last
+/// renewal, even if it is granted the lease in between. For example, if one machine dies with the holder and two waiters, a
+/// waiter on another machine gets the lease after about one ttl, not after three.
+///
+/// If all agents restart with their data directories, clients keep their leases and their places in queues, provided that
+/// the quorum is back within two thirds of the ttl. For a lease with the watchdog, it must be back within 46 % of the ttl.
 #[must_use = "dropping a lease releases it; keep it in a variable while the work runs"]
 pub struct Lease {
     context: Arc<LeaseContext>,
@@ -308,6 +317,20 @@ impl Lease {
     /// Dropping a future stops no thread, such as that of `spawn_blocking` or `tokio::fs`. So after this call has dropped
     /// its future, no release or drop frees the name before the lease's deadline; only [`release_lost`](Self::release_lost) does. For
     /// a quicker handover, move an `Arc<Lease>` into the blocking work, and let that [`check`](Self::check) it.
+    ///
+    /// Do that also if you drop a valid lease yourself, as with a timeout around its task. The name is then free as soon as the
+    /// blocking work has ended:
+    ///
+    /// ```rust,no_run
+    /// use std::sync::Arc;
+    ///
+    /// async fn compact(lease: Arc<leasehold::Lease>) {
+    ///     let work = move || {
+    ///         while lease.check().is_ok() { /* compact one file */ }
+    ///     };
+    ///     tokio::task::spawn_blocking(work).await.expect("the work doesn't panic");
+    /// }
+    /// ```
     ///
     /// Cancel-safe if the future is. A thread that outlasts the deadline, or a request that the future has already sent, may still
     /// write. Only a [`Fence`] protects against that.

@@ -28,6 +28,12 @@ impl ClusterHandle {
     /// All workers must give the same count, from 1 to [`SHARDS_MAX`](crate::limits::leases::SHARDS_MAX), because it decides
     /// which shard has a key. If workers with different counts start at the same moment, the first worker decides.
     ///
+    /// To change the count, first stop all workers. If they were killed, also wait for their ttl.
+    ///
+    /// Give many small tables one group. Each group is balanced by itself, and prefers its oldest workers. So six workers
+    /// in twelve groups of two shards get 12, 12, 0, 0, 0 and 0. In one group of 24 shards, each worker gets four. Compute the
+    /// table as `shard.index() / 2`, and the partition as `shard.index() % 2`.
+    ///
     /// # The leases of a group
     ///
     /// | name | lease |

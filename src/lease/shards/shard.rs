@@ -28,7 +28,7 @@ const PANICKED: i32 = 101;
 /// *Dropping* a shard releases it in the background, also for clones of its [`lease`](Self::lease). If it was not recalled, the group
 /// assigns it again after a second, usually to the same worker. If the program keeps dropping it, as after `?`, while other workers
 /// keep their shards, it goes to another worker. After a panic, or a [release with an exit code](Lease::release_with_exit_code), it
-/// has [failed](crate::guide::shards#when-a-shard-fails) for certain.
+/// has [failed](#failures-and-backoff) for certain.
 ///
 /// # Failures and backoff
 ///

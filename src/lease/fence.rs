@@ -142,6 +142,17 @@ fn io_remedy(error: &io::Error) -> &'static str {
 /// assert_eq!(count, 2);
 /// # Ok::<(), FenceError>(())
 /// ```
+///
+/// # Tested stores
+///
+/// The tests run this fence, and the others of [the guide](crate::guide::fencing), on these stores:
+///
+/// | | tested | untested |
+/// | --- | --- | --- |
+/// | `Fence` | a local disk on Linux | NFS, SMB, macOS, Windows |
+/// | SQL | SQLite 3.40, PostgreSQL 15, MariaDB 10.11, MySQL 8.4, PgBouncer 1.18 with transaction pooling | other poolers, replicas and failovers, other databases |
+/// | Redis | one server of Redis 7.0, also as a Redis Cluster | a cluster of several servers, Sentinel, Valkey |
+/// | `FencedObject` | one server each of MinIO 2025-01-20, SeaweedFS 4.18 and Ceph 16.2; Ceph also over HTTPS | Amazon S3, Google Cloud Storage, Azure, all others |
 #[derive(Debug)]
 pub struct Fence {
     store: Store,

@@ -60,6 +60,25 @@ const OPENING_ATTEMPTS: u32 = 100;
 ///
 /// Calls need a tokio runtime, and have the timeouts and retries of the store. Dropping a handle sends nothing.
 ///
+/// # Stores
+///
+/// Add version 0.14 of the crate `object_store`, with the feature for your cloud.
+///
+/// A writer needs permission to put, get and delete the keys with which `open` tests the store. On AWS, it also needs
+/// `s3:ListBucket` to see that an object is missing. Ceph 16 fails that test in a versioned bucket, because it ignores
+/// conditions there.
+///
+/// A write to a deleted object fails. But MinIO of January 2025 ignores the condition there, and creates the object
+/// again; the first `open` on such a store logs a warning. A fenced object has no content type, metadata or tags.
+///
+/// # Many objects
+///
+/// One fence covers one key. For many objects, write your data under keys that are never used twice, and fence the
+/// manifest that names them. No fence stops a late delete, so delete only what your own successful write has removed
+/// from the manifest. A key that the manifest doesn't name may be your successor's. `examples/fenced_table.rs` does that.
+///
+/// # Example
+///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> leasehold::Result<()> {
 /// use std::sync::Arc;

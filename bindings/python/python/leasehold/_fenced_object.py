@@ -31,6 +31,18 @@ class FencedObject:
     The token is in the object's first line, so every reader and writer must use this class, or that of the Rust
     library. Deleting the object, or restoring an old version, forgets the token. Only for exclusive leases.
 
+    A writer needs permission to put, get and delete the keys with which `open` tests the store. On AWS, it also needs
+    `s3:ListBucket` to see that an object is missing. Ceph 16 fails that test in a versioned bucket, because it ignores
+    conditions there.
+
+    A write to a deleted object fails. But MinIO of January 2025 ignores the condition there, and creates the object
+    again; the first `open` on such a store logs a warning. A fenced object has no content type, metadata or tags.
+
+    One fence covers one key. For many objects, write your data under keys that are never used twice, and fence the
+    manifest that names them. No fence stops a late delete, so delete only what your own successful write has removed
+    from the manifest. A key that the manifest doesn't name may be your successor's.
+    `examples/fenced_table.py` does that.
+
     Calls block, with the timeouts and retries of the client. With asyncio, use `asyncio.to_thread`.
     """
 

@@ -52,7 +52,19 @@ class SqlFence:
     lost lease: repeat the transaction. If the connection breaks during a commit, the transaction may be applied.
 
     The tokens are in the table `fence`, which your migrations create and keep. All writers need the same table.
-    Deleting a row forgets its token, and its holder gets `Rejected`.
+    Deleting a row forgets its token, and its holder gets `Rejected`. In Django, create the table with
+    `migrations.RunSQL`. With SQLAlchemy, declare it in the `metadata` of your models. Alembic's autogenerate then
+    creates it if necessary, and never drops it. If your configuration of Alembic already hides the table, keep that,
+    and declare nothing.
+
+    It needs PostgreSQL 11 or later, and takes an advisory lock there. On PostgreSQL, watch for two problems:
+
+    - A long backup slows a busy holder. Each transaction writes a new version of the fence's row, and PostgreSQL keeps
+      all versions while the backup's snapshot is open. After 10,000 transactions, each further transaction takes about
+      seven times as long, until the backup ends. Any row that is often updated has this problem.
+    - Behind a pooler such as PgBouncer, keep a holder's concurrent transactions below the size of the pool. Each
+      transaction occupies a connection while it waits for its turn. If a paused holder occupies all connections, its
+      successor can't reach the server to end that holder's session.
 
     Calls block. With an `AsyncSession` or `AsyncConnection` of SQLAlchemy, on asyncpg, psycopg, aiosqlite, aiomysql or
     asyncmy, write `await session.run_sync(fence.admit)`. Without SQLAlchemy, these drivers get a `TypeError`.
@@ -120,7 +132,7 @@ class SqlFence:
         or if the connection was replaced inside it, its end raises `UnknownEffect`.
 
         Raises `Rejected` if a transaction is already open, even after a mere read. Roll back, and read in the block.
-        With Django's `ATOMIC_REQUESTS`, give the view `non_atomic_requests`.
+        In Django, it takes the place of `atomic()`, so with `ATOMIC_REQUESTS` the view needs `non_atomic_requests`.
         """
         return _Block(self._transaction(adapt(connection)))
 

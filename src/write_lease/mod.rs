@@ -115,6 +115,9 @@ mod sealed {
 /// the lease expires or is released. Callers may drop its futures at any await; a lease that was granted to a dropped
 /// future expires.
 ///
+/// Test a provider of your own with the module `conformance`, and set `Access::ttl_at_most` to its ttl, or a wrong wall
+/// clock can extend a guard. The provider runs on your runtime, which must keep running while a guard is held.
+///
 /// `?` turns a message, a boxed error and the common errors of `std` and chrono into [`Error::Provider`]. For an error
 /// type of your own, implement `From` once. For that of another crate, use `.map_err(Error::provider)?`.
 ///

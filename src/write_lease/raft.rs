@@ -117,6 +117,8 @@ impl FindLease for Client {
 ///
 /// [`token`](Self::token) returns a guard's fencing token. [`Access`](crate::write_leases::Access) sends the heartbeats for you.
 ///
+/// Don't delete the directory of a local cluster before its guards have expired.
+///
 /// ```no_run
 /// use leasehold::{Agent, write_leases::{RaftLease, WriteLease, WriteLeaseProvider}};
 ///
@@ -127,6 +129,34 @@ impl FindLease for Client {
 ///     lease.release(guard).await
 /// }
 /// ```
+///
+/// # Moving the write lease to a cluster
+///
+/// To move from any other lock without downtime, deploy three versions, each as a rolling upgrade. Successive versions
+/// share a lease, so they exclude each other.
+///
+/// 1. **Only the old lease.** Each process also starts an `Agent` with a data directory. Use
+///    `AgentBuilder::start_in_background`, because the first agents wait for the others. Go on when `Agent::ready` has
+///    returned in every process.
+/// 2. **Both leases.** A writer acquires the old lease first, and then the new lease. It writes only while it holds both,
+///    with the *old* token. From now on, wait for `Agent::ready` before you replace the next process. Go on when no process
+///    or scheduled job of step 1 is left.
+/// 3. **Only the new lease.** A writer sends the new token.
+///
+/// In step 2, keep one `Access` for each lease, and check both guards before each write. If either lease is lost or
+/// refused, release both before you retry.
+///
+/// A cluster's tokens are larger than those of the other systems. So after the first write of step 3, the resource refuses
+/// the processes of step 2. They must then release both leases, so that the others can write. Replace them promptly.
+///
+/// **To roll back** from step 2, deploy step 1 again. From step 3, stop all processes, which interrupts writing for 10 s or
+/// more. Then delete the token that the resource has stored (for `Fence::in_file`, its file), and deploy step 2.
+///
+/// **If the old lock has no tokens,** add the fence in step 2, with the new token: afterwards nothing else stops
+/// a late write. To roll back, reverse the steps, and skip none.
+///
+/// The same steps move a lease between two other systems. If the target is etcd or ZooKeeper, whose tokens are smaller,
+/// stop all writers before step 3 and delete the stored token.
 #[derive(Clone)]
 pub struct RaftLease {
     participant: Participant,

@@ -107,7 +107,7 @@ pub(super) trait Store: Send + Sync + 'static {
 /// - A wrong password, a missing table and the like give [`StoreError::Refused`], which isn't retryable.
 /// - [`token`](Self::token) returns the fencing token of a guard.
 ///
-/// The constructors don't connect. [The guide](crate::guide::write_leases#write-leases-from-other-systems) says what each system can't promise.
+/// The constructors don't connect.
 ///
 /// ```no_run
 /// use leasehold::write_leases::{Access, StoreLease, WriteLease};
@@ -117,6 +117,19 @@ pub(super) trait Store: Send + Sync + 'static {
 /// let guard = access.write().await?;
 /// # Ok(()) }
 /// ```
+///
+/// # What each system can't promise
+///
+/// | constructor | a dead writer's lease is free | limits |
+/// | --- | --- | --- |
+/// | `file` | at once | One machine and a local disk only. A *paused* process keeps the lease, unless its watchdog kills it. |
+/// | `postgres` | after the ttl | A forward jump of the server's wall clock ends a lease early. A failover to an asynchronous replica can grant it twice. |
+/// | `redis` (also Valkey) | after the ttl | The limits of `postgres` apply. Every replica of Redis is asynchronous, so *any* failover can grant the lease twice. A server grants nothing for one ttl after its start. |
+/// | `etcd` | after the ttl, in whole seconds | Before etcd 3.5.13, a stalled leader can confirm a renewal that has no effect. A new or restored cluster has smaller tokens. |
+/// | `zookeeper` | after twice the ttl | A new ensemble has smaller tokens. Only the acquiring process can renew a lease. |
+/// | `dynamodb` | one ttl after another writer first asks | A global table grants the lease once in *each region*. Only the acquiring process can renew a lease. |
+///
+/// All these guards have tokens. If a lease is granted twice, only fencing protects the resource.
 ///
 /// # Which errors to retry
 ///

@@ -66,7 +66,8 @@ impl StoreLease {
     /// The write lease on this name in a ZooKeeper ensemble, such as `10.0.0.1:2181,10.0.0.2:2181/app`. Needs the cargo feature `zookeeper`.
     ///
     /// The nodes are below `/leasehold/<name>`, inside the chroot if the address has one. Missing nodes are created,
-    /// including the chroot. Everybody may change them, and the connection has no TLS.
+    /// including the chroot. Everybody may change them, and the connection has neither TLS nor a password. So keep it
+    /// inside a trusted network. List all servers.
     ///
     /// If a writer dies, its lease is free after twice the ttl. The servers must allow such a session timeout (setting
     /// `maxSessionTimeout`, by default 40 s). Don't delete the nodes.

@@ -55,7 +55,7 @@ const DEFAULT_NAME: &str = "leasehold.write";
 
 impl StoreLease {
     /// The write lease on this name in a DynamoDB table. The table must have the partition key `name`, a string, and no
-    /// sort key. Needs the cargo feature `dynamodb`.
+    /// sort key. Allow `dynamodb:GetItem` and `dynamodb:UpdateItem` on it. Needs the cargo feature `dynamodb`.
     ///
     /// The region, the credentials and the endpoint come from the usual places of the AWS SDK, such as the environment
     /// variables `AWS_REGION` and `AWS_ENDPOINT_URL`, or a profile with `credential_process`. The client follows

@@ -90,8 +90,15 @@ impl StoreLease {
     /// # The table
     ///
     /// The lease is a row of the table `leasehold_leases`. The first writer creates the table in the first schema of its search
-    /// path. Since PostgreSQL 15, an ordinary role may not do that in `public`, so [an administrator creates
-    /// it](crate::guide::write_leases#postgresql). Don't delete the row or the table.
+    /// path. Since PostgreSQL 15, an ordinary role may not do that in `public`, so an administrator creates it:
+    ///
+    /// ```sql
+    /// CREATE TABLE public.leasehold_leases (name text PRIMARY KEY, holder text, expires_at timestamptz NOT NULL, epoch bigint NOT NULL);
+    /// GRANT USAGE ON SCHEMA public TO app;
+    /// GRANT SELECT, INSERT, UPDATE ON public.leasehold_leases TO app;
+    /// ```
+    ///
+    /// Don't delete the row or the table while a writer may be active. For separate tenants, use `postgres_with_table`.
     ///
     /// All roles of a database share the oldest table of that name, in whichever schema it is. A role that can't use or create it
     /// is [refused](StoreError::Refused), and the error has the statements for an administrator. If the table belongs to another

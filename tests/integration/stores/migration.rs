@@ -1,4 +1,4 @@
-//! The way from another system to a cluster of agents: "Moving the write lease to a cluster" in `docs/write-leases.md`.
+//! The way from another system to a cluster of agents: "Moving the write lease to a cluster" in the rustdoc of `RaftLease`.
 
 use std::path::Path;
 

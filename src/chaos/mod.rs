@@ -16,6 +16,143 @@
 //! assert_eq!(report.trace.hash, run(7).unwrap().trace.hash);
 //! ```
 //!
+//! # Testing your program
+//!
+//! The feature `chaos` is a deterministic simulation of a cluster, with its clocks, network and disks. It runs your tokio
+//! code unchanged, except for sockets, threads, `spawn_blocking` and the clocks of `std::time`. Enable it in your
+//! `[dev-dependencies]`, and write a *workload*: an async function that starts your code in the agents' simulated
+//! processes. The simulation calls each such task a *client*, although it uses the `Agent` of its process, and not a
+//! `Client`. Replace each network connection of your program by a `Remote`, whose calls the simulation delays and loses.
+//! Faults don't affect tokio's channels, so a test that uses them as connections misses network bugs.
+//!
+//! ```rust,no_run
+//! use std::{sync::{Arc, Mutex}, time::Duration};
+//!
+//! use leasehold::{Agent, Fence, Token};
+//!
+//! trait Database {
+//!     async fn count(&self, token: Token) -> Option<usize>;
+//!     async fn write(&self, token: Token, number: usize, author: String) -> Option<()>;
+//! }
+//!
+//! async fn worker(agent: Agent, database: impl Database) {
+//!     let Ok(lease) = agent.lease("invoices").ttl(Duration::from_secs(2)).acquire().await else { return };
+//!     let Some(first) = database.count(lease.token()).await else { return };
+//!     for number in first..first + 3 {
+//!         let write = database.write(lease.token(), number, agent.name().to_string());
+//!         let Ok(Some(())) = lease.guard(write).await else { return };
+//!         tokio::time::sleep(Duration::from_millis(300)).await;
+//!     }
+//! }
+//!
+//! // Only the test needs the feature:
+//! use leasehold::chaos::{FaultPlan, Remote, Sim, run_seeds};
+//!
+//! struct Invoices {
+//!     fence: Fence,
+//!     rows: Mutex<Vec<(usize, String)>>,
+//! }
+//!
+//! impl Database for Remote<Invoices> {
+//!     async fn count(&self, token: Token) -> Option<usize> {
+//!         self.call("count", move |db| async move {
+//!             db.fence.admit(token).ok()?; // before the first read
+//!             Some(db.rows.lock().unwrap().len())
+//!         }).await.ok()?
+//!     }
+//!
+//!     async fn write(&self, token: Token, number: usize, author: String) -> Option<()> {
+//!         self.call(format!("write {number}"), move |db| async move {
+//!             db.fence.admit_then(token, || db.rows.lock().unwrap().push((number, author))).ok()
+//!         }).await.ok()?
+//!     }
+//! }
+//!
+//! async fn workload(sim: Sim) -> Result<(), String> {
+//!     let invoices = Arc::new(Invoices { fence: Fence::in_memory(), rows: Mutex::default() });
+//!     let database = sim.remote("database", invoices.clone());
+//!     for index in 0..3 {
+//!         let database = database.clone();
+//!         sim.respawn_on(index, move |agent| worker(agent, database.clone()));
+//!     }
+//!     sim.healed().await; // the faults are over
+//!     let earlier = invoices.rows.lock().unwrap().len();
+//!     sim.finished().await; // so is the calm time
+//!
+//!     let rows = invoices.rows.lock().unwrap();
+//!     if let Some(pair) = rows.windows(2).find(|pair| pair[0].0 >= pair[1].0) {
+//!         return Err(format!("out of order: {pair:?}"));
+//!     }
+//!     let is_idle = |name: &&str| rows[earlier..].iter().all(|row| row.1 != *name);
+//!     ["agent-0", "agent-1", "agent-2"].into_iter().find(is_idle).map_or(Ok(()), |name| Err(format!("{name} hangs")))
+//! }
+//!
+//! let time = Duration::from_secs(20);
+//! run_seeds(0..100, |seed| {
+//!     let sim = Sim::builder().seed(seed).faults(FaultPlan::aimed_at_holders()).fault_time(time).calm_time(time);
+//!     sim.workload(workload).check(|run| run.value.clone()).run()
+//! })
+//! .unwrap();
+//! ```
+//!
+//! `respawn_on` starts a client again when it returns, or when its agent restarts. `examples/chaos_ledger.rs` is a larger
+//! service. `examples/task-queue/` simulates peers that have only hints (`SimBuilder::hints`), with tokio and SQLite.
+//!
+//! Always check that your program makes progress after the faults, and **put that check last.** To find the moment of a
+//! failure, `run_seeds` repeats the seed with shorter runs, and looks for the same error. A shorter run often lacks
+//! progress. If the check for progress comes first, that run returns the wrong error, and the report misses the moment of
+//! the failure.
+//!
+//! For requests between replicas, give each agent a `Remote`. Agent 0 is named `agent-0`.
+//!
+//! ```text
+//! let peers: Vec<Remote<Worker>> = (0..3).map(|index| sim.remote_on(index)).collect();
+//! peers[own].serve(Arc::new(Worker::new())); // at each start of the client
+//! peers[other].call("run", |worker| async move { worker.run().await }).await
+//! ```
+//!
+//! A partition cuts these calls between replicas. An agent that is cut off still reaches a service from `sim.remote`, such
+//! as the database above, except under `Fault::Isolate` in some seeds. A call fails with `Refused` if nothing serves it. If
+//! its request or its answer is lost, the call fails with `NoAnswer` within 3 s, and **the request may have run, or may
+//! still run.**
+//!
+//! **The simulation doesn't find a missing timeout,** because a lost call fails by itself within 3 s, while a real
+//! connection can stay silent for much longer. Keep your program's own timeouts in the test anyway. A delayed call doesn't
+//! fail: it waits until the delay ends, and then succeeds. Without your timeout, the test misses what your program does
+//! after it has given up on such a call.
+//!
+//! Seeds run much faster with `cargo test --release`.
+//!
+//! ## Choosing the faults
+//!
+//! Start with `FaultPlan::aimed_at_holders()`, and a fault time of at least three ttls plus 10 s. This plan pauses and
+//! crashes holders at their awaits, loses answers, and cuts links. It also delivers requests late, even after the caller
+//! has dropped their futures.
+//!
+//! In a third of the seeds, the plan also pauses one holder for 2.5 ttls. That holder wakes up long after its successor has
+//! begun to write, which tests whether your storage refuses its late writes.
+//!
+//! A simulated crash runs no destructors, so a mutex that the crashed client has locked stays locked. If several clients
+//! share a mutex, don't hold it across an await.
+//!
+//! `FaultPlan::swarm()` injects faults at random times, and `FaultPlan::scheduled` those that you list.
+//!
+//! ## Reading a failure
+//!
+//! `run_seeds` repeats a failing seed dozens of times to find the faults that matter, so build all state inside the
+//! workload. Its report shows the faults, the last requests with their source lines, the path of a timeline with the
+//! others, and the command for a replay. `LEASEHOLD_SEEDS=7` repeats the whole report of that seed. To see one, remove the
+//! call of `admit` above.
+//!
+//! `run_seeds` stops at the first seed that fails. The command for a replay sets `LEASEHOLD_FAULTS`, which injects only the
+//! faults with these numbers. If your requests go through a helper, mark it with `#[track_caller]`, so that the report shows
+//! the lines of its callers. That attribute has no effect on an `async fn`, so let the helper return the future.
+//!
+//! Randomness, including that of `HashMap` and `select!`, makes a replay differ. `Sim` has replacements, and
+//! lists what the simulation can't detect.
+//!
+//! # How the simulation works
+//!
 //! The agents are the real ones: bootstrap, consensus, the lease table, deadlines, routing and renewal run unchanged.
 //! The simulation replaces the layers below them: the runtime (time, tasks, randomness), the transport and the journal.
 //! sled and TCP have their own threads and sockets, so they are not simulated; `tests/integration/power_loss/` and the

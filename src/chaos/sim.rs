@@ -42,7 +42,7 @@ const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(60);
 ///
 /// The script and its [clients](Self::spawn_on) can await agents, leases, and the timers, tasks and channels of [tokio](#tokio).
 /// Sockets and other threads [fail the run](#what-fails-a-run), so send requests through a [`Remote`]. No fault hits a channel.
-/// [The guide](crate::guide::testing_your_program#a-simulation) has a complete test.
+/// [The module](crate::chaos#testing-your-program) has a complete test.
 ///
 /// ```
 /// use leasehold::chaos::{NemesisOp, Sim};

@@ -26,19 +26,34 @@ Concurrency:
 - The other methods work with threads and with gevent. Other greenlets run while a greenlet waits. A `gevent.Timeout` or
   a `kill()` ends the wait, or the block and its lease. With eventlet, `connect` raises `Rejected`.
 - Ctrl-C interrupts a waiting call, which then leaves the queue.
+- In a running event loop, `lost.wait()`, `recalled.wait()`, `agent.stopped()` and `for` over a watch or over shards
+  raise `RuntimeError` instead of blocking it. The message says what to `await`.
 - On a free-threaded Python, the import turns the GIL on.
 
 Processes:
 
 - A forked child inherits no lease: `check()` raises `LeaseLost`, and every other call raises `Rejected`. The parent
   keeps its leases. The child connects, or starts an agent, itself. Python warns about a fork in a process with threads,
-  so fork first, or use the method `spawn` of `multiprocessing`.
+  so fork first, or use the method `spawn` of `multiprocessing`. Clients, locks and leases can't be pickled: send names
+  and tokens.
 - This package installs no handler for SIGTERM. A process that is killed, or calls `os._exit`, has crashed: its leases
   end after their ttl, and the other agents need a quorum without it. `Cluster.close` describes a normal exit.
 
 Log messages go to the logger `leasehold`. A separate thread calls the handlers, so a handler that blocks costs no
 lease. Meanwhile the latest 1,000 messages are kept, and a warning counts the dropped messages. At the exit, the leases
 are released first, but `logging` itself then waits for such a handler.
+
+Coming from redis-py, kazoo or filelock:
+
+| there | leasehold |
+| --- | --- |
+| `client.lock(name, timeout=10)` | `client.lock(name, ttl=10)`, which is renewed without `extend` |
+| `lock.acquire(timeout=5)` returns a bool | `lock.acquire(blocking_timeout=5)` returns the lease, or `None` |
+| `lock.release()`, `lock.owned()` | `lease.release()`, `lease.owned()` |
+| `lock.locked()`, `lock.cancel()`, `@lock` | the same |
+| `client.scan_iter("orders/*")` | `client.leases("orders/")` |
+| `lock.contenders()` | `client.inspect(name)` |
+| `timeout=-1` | `blocking_timeout=math.inf` |
 
 PYTEST_DONT_REWRITE keeps pytest from warning if this package was imported before it.
 """

@@ -219,6 +219,9 @@ def per_host(*, name: str | None = None) -> Client:
       directory, a new cluster forms.
     - If a worker process has other settings, it replaces an agent that has no worker processes.
 
+    It needs Linux or macOS, and the agent runs as `leasehold host-agent`. With `--threads` and `--max-requests`, uWSGI
+    2.0.21 can hang a worker before its exit hooks run. Its leases then expire after uWSGI has killed it.
+
     Raises `Rejected` if the agent can't start, or if it has worker processes with other settings. It refuses
     `LEASEHOLD_LAN`: on a LAN, run `leasehold agent --lan` on each host, and use `connect`.
     """

@@ -157,7 +157,7 @@ class Cluster:
           returns true, as in `lambda waiter: site != "main" and waiter.metadata == b"main"`; the release then hands the
           lease to that waiter's agent or client. Accept only better waiters: equals would take turns for ever. The
           function is called once for each waiter, in a thread of its own. An exception is logged, and counts as false.
-        - `yield_after`: for how many seconds after the grant no waiter recalls the lease.
+        - `yield_after`: for how many seconds after the grant no waiter recalls the lease, 1 by default.
 
         A recall by a waiter is only a request: the lease stays valid, and no task is cancelled. Close the database, and
         leave the block. The recall stays, even if the waiter gives up.
@@ -246,6 +246,18 @@ class Cluster:
 
         With `cron`, the work runs once in each slot of the schedule, in one of the replicas, and `lease.slot` says for
         which. After an outage or a long run, only the latest slot runs late. Each missed or failed slot is logged.
+
+        While one process writes to a DuckDB file, no other can open it, even to read. With `yield_to`, processes take
+        turns, and each keeps the file open until another one waits:
+
+            def write(lease):
+                with duckdb.connect("sales.duckdb") as db:
+                    db.execute("CREATE TABLE IF NOT EXISTS sales (item TEXT)")
+                    while not lease.recalled.wait(0.1):  # in asyncio: `await lease.recalled`
+                        db.execute("INSERT INTO sales VALUES ('tea')")
+                        lease.check()  # before you report success
+
+            client.singleton("sales.duckdb", write, watchdog=True, yield_to=True)
         """
         check_work(work)
         self._background.start_singleton(self.lock(name, **options), work)

@@ -71,7 +71,9 @@ class Lock:
     A cancellation or a timeout doesn't stop a call of `run_in_executor`, `asyncio.to_thread` or `sync_to_async`. So if
     a block ends before such a call that began in it, `check` fails from then on, but the name and the watchdog stay
     until the call ends. A block that ends without an exception waits a minute at most; then its watchdog is disarmed,
-    and its lease expires. To see these calls, the package wraps the event loop's `run_in_executor`.
+    and its lease expires. To see these calls, the package wraps the event loop's `run_in_executor`. The calls of tasks
+    that the block has created count, too. No block sees your own threads, a future in `wrap_future`, a child process,
+    or a statement in a database server.
 
     A generator holds its lease until it is finished or closed. FastAPI's `StreamingResponse` leaves a synchronous
     generator open when the client hangs up, until the garbage collector finds it. Stream from an `async def` generator

@@ -12,6 +12,10 @@ For other sizes, use `@pytest.mark.parametrize("leasehold_cluster", [1, 5], indi
 
 The fixture sets `LEASEHOLD_CONNECT`, and hides the variables of other clusters. So `leasehold.from_env()` reaches it,
 also in a child process. Delays are in seconds.
+
+A watchdog kills the process of pytest, and so ends all tests. So a test must release a lease with a watchdog as soon as
+that lease is lost. When the fixture ends, it disarms the watchdogs of leases from its methods `agent` and `client`. It
+doesn't disarm those of a client that you have made with `leasehold.connect`.
 """
 
 from __future__ import annotations

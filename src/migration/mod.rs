@@ -111,7 +111,7 @@ pub enum Migration {
 ///
 /// The data directories of these releases need no call of this function. Programs and scripts need the upgrade steps of the
 /// releases in between: `git show 6a74cedf:CHANGELOG.md` prints those of 0.2.0, and leads to the earlier ones. Stored data needs
-/// these steps, and an old fence needs those of the next section or of the manual's page on upgrades:
+/// these steps, and an old fence needs those of the sections below:
 ///
 /// - Replace `--memory-ttl-max` by `--ttl-max`, with the same value in memory or with `--expect`. Otherwise leave it out,
 ///   or give a value that covers your longest ttl, because `--ttl-max` limits the ttl with data directories, too.
@@ -143,7 +143,50 @@ pub enum Migration {
 ///
 /// For a fence in SQL, set the timeouts for a dead holder on each connection. On MariaDB and
 /// MySQL, also add the column `writes`, and increment it in each statement. Commit the token before your first read.
-/// `SqlFence` needs `writes` on every database, and the steps of "Upgrading the table of 0.1.5" in the manual.
+/// `SqlFence` needs `writes` on every database, and the steps of the next section.
+///
+/// # Upgrading the table of 0.1.5
+///
+/// `SqlFence` refuses the table `fence` from the manual of 0.1.5. **Don't replace it,** because that forgets the token. Writers
+/// can run during these steps:
+///
+/// 1. Run the statements below, with the name of your lease in place of `orders`.
+/// 2. Upgrade the writers in turn. Old and new writers lock the same row. A second name is refused, because its row would
+///    admit stale old writers.
+/// 3. When no old writer is left, allow more names: `ALTER TABLE fence DROP CONSTRAINT upgrading`, or in SQLite
+///    `DROP INDEX upgrading`.
+///
+/// A writer with statements of its own must commit the token before its first read, or a rollback can admit a late write.
+///
+/// ```sql
+/// -- Upgrade on PostgreSQL
+/// ALTER TABLE fence ADD name TEXT NOT NULL DEFAULT 'orders' CONSTRAINT upgrading CHECK (name = 'orders');
+/// BEGIN;
+/// LOCK TABLE fence;
+/// DELETE FROM fence a USING fence b WHERE a.name = b.name AND (a.token, a.ctid) < (b.token, b.ctid);
+/// ALTER TABLE fence ADD PRIMARY KEY (name);
+/// COMMIT;
+/// ```
+///
+/// ```sql
+/// -- Upgrade on MariaDB and MySQL
+/// ALTER TABLE fence ADD name VARBINARY(512) NOT NULL DEFAULT 'orders', ADD CONSTRAINT upgrading CHECK (name = 'orders'), ADD n SERIAL;
+/// LOCK TABLES fence WRITE, fence b WRITE;
+/// DELETE fence FROM fence JOIN fence b USING (name) WHERE (fence.token, fence.n) < (b.token, b.n);
+/// UNLOCK TABLES;
+/// ALTER TABLE fence DROP n, ADD PRIMARY KEY (name);
+/// ```
+///
+/// ```sql
+/// -- Upgrade on SQLite
+/// ALTER TABLE fence ADD name TEXT NOT NULL DEFAULT 'orders';
+/// DELETE FROM fence WHERE rowid NOT IN (SELECT n FROM (SELECT rowid AS n, max(token) FROM fence GROUP BY name));
+/// CREATE UNIQUE INDEX upgrading ON fence (name IS NULL);
+/// CREATE UNIQUE INDEX fence_name ON fence (name);
+/// ```
+///
+/// If your table has a key of your own for several leases, skip these steps. Add a unique column `name` of the type above,
+/// and fill in each row's lease name before a new writer starts. Add new rows yourself until you have dropped your key.
 pub fn migrate(data_dir: impl AsRef<Path>) -> Result<Migration, StorageError> {
     migrate_path(data_dir.as_ref())
 }

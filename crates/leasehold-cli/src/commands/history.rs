@@ -22,6 +22,17 @@ An expiry has a cause. Either a file lock proved that the process had ended, or
 it fell silent: it was dead, paused or cut off for a whole ttl. The cause is
 missing if the cluster still had a format from before 0.2.0.
 
+The watchdog and the kernel's out-of-memory (OOM) killer both end a process with
+SIGKILL, so the cause doesn't tell them apart. These signs differ:
+  - With a watchdog, the process's log at the level INFO says that a watchdog is
+    armed. It also says that its watchdog kills this process, unless the process
+    was paused. After the OOM killer, the log has no warning of a lost lease.
+  - Only the OOM killer is reported by dmesg, or in the container's status.
+  - If the holder fell silent, the lease expires about a sixth of the ttl after
+    a kill by the watchdog, and two thirds of the ttl or more after an OOM kill.
+If it was the watchdog, find out why the process was paused or cut off, or why
+the program didn't release or drop its lost lease.
+
 Fields of --json, for each event: time, name, agent, index (in the Raft log),
 seen_by (the agent that saw an event that is not in the log), set (as in
 `leases`), event, and

@@ -39,6 +39,26 @@ impl AgentBuilder {
     /// # agent.shutdown().await; Ok(()) }
     /// ```
     ///
+    /// A replica of a fleet starts its agent in the background, and shuts it down at its end:
+    ///
+    /// ```rust,no_run
+    /// use leasehold::settings::AgentBuilder;
+    ///
+    /// #[tokio::main]
+    /// async fn main() -> leasehold::Result<()> {
+    ///     // LEASEHOLD_SECRET=… LEASEHOLD_DISCOVER=app:7100 LEASEHOLD_EXPECT=3
+    ///     let agent = AgentBuilder::from_env()?.start_in_background().await?;
+    ///     // Spawn your work here, with a clone of the agent.
+    ///     tokio::select! {
+    ///         reason = agent.stopped() => eprintln!("{reason}"), // its disk may have failed
+    ///         _ = tokio::signal::ctrl_c() => {} // in a container, also wait for SIGTERM
+    ///     }
+    ///     // End your work here, and release its leases.
+    ///     agent.shutdown().await; // hands its vote over
+    ///     Ok(())
+    /// }
+    /// ```
+    ///
     /// # Errors
     /// [`ConfigError`] with each variable that can't be read. `LEASEHOLD_PERMISSIONS` is refused, because only the CLI reads that
     /// file, and the agent would accept everyone without it. So is a misspelt variable such as `LEASEHOLD_DATADIR`,

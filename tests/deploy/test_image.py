@@ -50,7 +50,7 @@ def stand_ins(tmp_path_factory):
 @pytest.fixture(scope="module")
 def built(stand_ins):
     name = unique_name()
-    command = shlex.split(documented("deployment.md", "Images"))
+    command = shlex.split(documented("../deploy/container/README.md", "Images"))
     command[command.index("-t") + 1] = name
     run(*command, "--network=none", *stand_ins, cwd=ROOT, timeout=BUILD_TIMEOUT_S)
     yield name

@@ -43,6 +43,7 @@ fn documents() -> Vec<Document> {
             "SECURITY.md",
             "docs",
             "benches/README.md",
+            "deploy",
             "fuzz/README.md",
         ],
         &[".md"],

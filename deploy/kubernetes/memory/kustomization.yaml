@@ -8,7 +8,7 @@ resources:
   - disruption-budget.yaml
 images:
   - name: leasehold
-    # Your registry and tag. "Images" in docs/deployment.md says how to build the image.
+    # Your registry and tag. deploy/container/README.md says how to build the image.
     newName: leasehold
     # Give each release its own tag: a node keeps the image that it has for a tag.
     newTag: latest

@@ -12,6 +12,6 @@ images:
     newName: app
     newTag: latest
   - name: leasehold
-    # "Images" in docs/deployment.md says how to build it.
+    # deploy/container/README.md says how to build it.
     newName: leasehold
     newTag: latest

@@ -61,6 +61,25 @@ the server, for example in another container, it revokes the claims; with
 a revocation would end their claims, too. Such a claim stays until its server
 ends, and the hook tells the user what to release, and with which `caller`.
 
+Cursor: put this into hooks.json in the folder .cursor, with the flags of your
+server:
+  {
+    \"version\": 1,
+    \"hooks\": {
+      \"preToolUse\": [{
+        \"command\": \"leasehold hook --local --prefix my-project/\",
+        \"matcher\":
+          \"^(Write|Delete|MCP:(claim|wait|release|hand_over|holder|list))$\"
+      }],
+      \"sessionEnd\": [{
+        \"command\": \"leasehold hook --local --prefix my-project/\"
+      }]
+    }
+  }
+
+Codex: the events are PreToolUse, SubagentStop and SessionEnd, and the tools are
+apply_patch, Bash and mcp__leasehold__.* as a pattern.
+
 Separate claims: in Claude Code, each session and subagent has its own claims
 until it ends, so a subagent can't edit what its parent has claimed. In Codex,
 each session has its own, and each subagent if Codex sends its id. In Gemini CLI

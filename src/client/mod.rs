@@ -95,6 +95,32 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(28);
 /// | `consul lock` | `leasehold run` | kills the command before the lease expires |
 /// | `forceUnlock` | `Agent::revoke` | the name stays until the old holder releases it, or it expires |
 /// | etcd `Watch` from a revision | `Agent::watch`, `Watch::since` | only leases; a slow watcher gets the current state |
+///
+/// ## PostgreSQL advisory locks
+///
+/// An advisory lock needs no new dependency, and it is released at once when the holder's connection closes. If the
+/// protected writes use the same connection, it needs no fencing either: a session that has lost the lock can't write.
+///
+/// The lock is weaker when the work happens elsewhere, in files, an object store or an API. After a failover or a dropped
+/// connection, the lock is free while the old holder still works. If the holder's machine dies silently, the lock stays
+/// until TCP keepalive or a session timeout ends the connection. Each holder also keeps a connection, and session locks
+/// don't work through a pooler in transaction mode.
+///
+/// ## Kubernetes Leases
+///
+/// A Lease is the usual way to elect one controller, and needs only RBAC permissions. Each renewal is a write to the API
+/// server, so an outage of the control plane ends the leadership. It suits a few long-lived elections better than a lock
+/// for each job.
+///
+/// Embedded agents need a headless Service, a secret, and a condition in the readiness probe. They
+/// wait for DNS, so a first start and a rollout take several times as long. And a healthy holder
+/// loses its lease when most other pods crash.
+///
+/// ## Redis
+///
+/// A Redis lock is simple and fast. Replication is asynchronous, so a failover can forget a lock and grant it again.
+/// Redlock avoids that with a majority of independent servers, but gives no fencing token. Redisson adds fenced and fair
+/// locks, and waits for replicas.
 #[derive(Clone)]
 #[must_use = "dropping the last clone closes the client, and ends its leases"]
 pub struct Client {

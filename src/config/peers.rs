@@ -63,6 +63,14 @@ pub(crate) const LAN_CLUSTER_NAME: &str = "lan";
 /// because a listed address is silent. The only voter of a cluster waits at its start while a listed address is silent, except
 /// those of its learners. It refuses to start if another cluster works there; to join that one, empty its data directory.
 ///
+/// # Load balancers and NAT
+///
+/// A TCP load balancer can be the only address of a client. The balancer must pass TLS through, and should check
+/// `/readyz`. A client's leases, waits and watches survive the failure of its agent. The list
+/// of an agent needs each agent's own address.
+///
+/// An agent behind NAT gives its public address in `--advertise`. Only the other agents must reach that address.
+///
 /// # IPv4 and IPv6
 ///
 /// **In the DNS name of a fleet, give every agent an IPv4 record, or give none of them one.** If the name has both IPv4 and

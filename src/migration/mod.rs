@@ -107,6 +107,22 @@ pub enum Migration {
 /// # Ok::<(), leasehold::errors::StorageError>(())
 /// ```
 ///
+/// # Releases and their formats
+///
+/// | release | commit | format version |
+/// | --- | --- | --- |
+/// | 0.2.0 | `6a74cedf` | 6 |
+/// | 0.1.8 | `5b21c3f3` | 5 |
+/// | 0.1.7 | `3d2f0319` | 5 |
+/// | 0.1.6 | `b4b53df4` | 5 |
+/// | 0.1.5 | `d3710dd3` | 5 |
+/// | 0.1.4 | `763ca3bb` | 5 |
+/// | 0.1.3 | `96e11a24` | 5 |
+/// | 0.1.2 | `6b593d9c` | 4 |
+/// | 0.1.1 | `489a9b27` | 4 |
+/// | 0.1.0 | `0bfd642` | 1 |
+/// | before 0.1.0 | `5134bc2` | 3 of an earlier numbering, which needs this function |
+///
 /// # Upgrading from 0.1.8 or earlier
 ///
 /// The data directories of these releases need no call of this function. Programs and scripts need the upgrade steps of the

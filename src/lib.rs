@@ -140,10 +140,6 @@ pub mod guide {
         testing_your_program: "testing-your-program.md",
         write_leases: "write-leases.md",
     }
-
-    // The path of the tutorial in earlier releases.
-    #[doc(hidden)]
-    pub use self::service as getting_started;
 }
 
 /// The pages of the manual for operators. The [front page](crate#documentation) has the index.

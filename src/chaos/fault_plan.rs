@@ -37,7 +37,7 @@
 //! # Copied disks
 //!
 //! In a third of these seeds, disks are put back to old copies, and agents join with copies of other agents' disks. The
-//! agents must recognize this (`agent/forming/directory_check.rs`). `docs/recovery.md` lists the copies that can't be
+//! agents must recognize this (`agent/forming/directory_check.rs`). The module `disaster_recovery` lists the copies that can't be
 //! recognized. A swarm has none of them: it only puts back a volume if the members know a later start of the agent, and
 //! copies between agents are made file by file.
 //!

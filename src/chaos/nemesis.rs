@@ -328,7 +328,7 @@ fn is_allowed(sim: &Sim, fault: &Fault, agent: usize, churn: &Churn) -> bool {
 }
 
 /// Puts the agent's disk back to the copy from the start of the fault, if that loses no acknowledged data. A volume is only
-/// put back if the members know a later start: see *Copied, moved and restored data directories* in `docs/recovery.md`.
+/// put back if the members know a later start: see the module `disaster_recovery`.
 fn restore_disk(sim: &Sim, agent: usize, method: CopyMethod, stopped_by: &StoppedBy, churn: &Churn) {
     let is_recognizable = method == CopyMethod::Files || sim.cluster().is_copy_outdated(agent);
     if !is_recognizable || !churn.lose_disk(sim, agent) {

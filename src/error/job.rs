@@ -68,7 +68,7 @@ impl Diagnose for MissReason {
     fn diagnostic(&self) -> Diagnostic {
         match self {
             Self::Ended => text!["the slot ended while this process waited for the name or for the cluster, and it knows of no run"]
-                .help("check for an outage, or for a run that takes longer than a slot"),
+                .help("check for an outage, a cluster that has just started, or a run that takes longer than a slot"),
             Self::BeforeCluster { horizon } => {
                 let horizon = horizon.to_rfc3339_opts(SecondsFormat::Secs, true);
                 text!["the cluster knows no runs from before {horizon}, so an earlier cluster may have run the slot"]
@@ -77,7 +77,7 @@ impl Diagnose for MissReason {
             Self::OtherSchedule(run) => text!["another schedule has the same name"]
                 .detail(text!["its job {run}"])
                 .help("give each schedule a name of its own, or wait for the next slot after a change of the schedule"),
-            Self::FirstDeployment => text!["the job has never run, and its loop began after the slot"]
+            Self::FirstDeployment => text!["the job has never run, and its loop began after the slot's time"]
                 .help("wait for the next slot, or run the job by hand, without its schedule"),
         }
     }

@@ -117,7 +117,7 @@ pub enum MissReason {
     },
     /// Another schedule has run under the same name, in a slot that began no earlier.
     OtherSchedule(Box<RunInfo>),
-    /// The loop began after the slot, and the job has never run before.
+    /// The loop began after the slot's time, and the job has never run before.
     FirstDeployment,
 }
 

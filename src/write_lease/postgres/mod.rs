@@ -272,7 +272,7 @@ fn classify(error: tokio_postgres::Error) -> BoxError {
         "28" => "check the user, the password, sslmode and the server's pg_hba.conf",
         "3D" => "create the database, or correct its name",
         "0A" | "22" | "3F" | "42" | "54" => {
-            "check the settings of the connection, and that the role and the table are as the guide describes them"
+            "check the settings of the connection, and that the role and the table are as the documentation of StoreLease::postgres has them"
         }
         // PgBouncer has one code for all its errors.
         "08" if says(&[

@@ -32,7 +32,7 @@ use std::{
 use leasehold::{
     Agent, Fence, Token,
     errors::{AccessError, FenceError},
-    settings::{InProcessNetwork, Timing},
+    settings::InProcessNetwork,
     write_leases::{Access, RaftLease, WriteGuard, WriteLease},
 };
 
@@ -134,11 +134,6 @@ async fn start_agents(network: &InProcessNetwork) -> MainResult<Vec<Agent>> {
             .listen(*address)
             .founders(founders)
             .network(network)
-            .timing({
-                let mut timing = Timing::fast_lan();
-                timing.ttl = Duration::from_secs(1);
-                timing
-            })
             .start()
     };
     Ok(futures_util::future::try_join_all(founders.iter().map(start)).await?)
@@ -239,7 +234,7 @@ async fn show_takeover(
 async fn write_with_retry(database: &Database) -> leasehold::Result<Writer<'_>> {
     loop {
         match database.write().await {
-            Err(leasehold::Error::Acquire(_)) => tokio::task::yield_now().await,
+            Err(leasehold::Error::Acquire(_)) => tokio::time::sleep(Duration::from_millis(50)).await,
             result => return result,
         }
     }

@@ -79,8 +79,6 @@ fn client_leaves_an_agent_that_is_full_because_it_is_cut_off() {
         join_all((0..3).map(|agent| sim.ready(agent))).await;
         let leader = find_leader(&sim).await;
         let follower = (leader + 1) % 3;
-        // An agent allows for its measured round trips, and those of its start are long.
-        sim.sleep(10 * S).await;
         let modest = client_of(&sim, "modest", &[follower, leader]).await;
         for other in [leader, (leader + 2) % 3] {
             sim.nemesis(NemesisOp::Cut { from: follower, to: other });

@@ -8,7 +8,10 @@ use std::{
     time::Duration,
 };
 
-use futures_util::{FutureExt as _, future::select};
+use futures_util::{
+    FutureExt as _,
+    future::{Either, select},
+};
 use leasehold::{
     ClusterHandle, Lease, Token,
     chaos::Sim,
@@ -187,7 +190,9 @@ impl Workers {
         shard.recalled().await;
         let (recalled_at, hangs) = (sim.now(), sim.random_below(8) == 0);
         let rest = if hangs { 10 * TTL } else { sim.random_duration(MS, GRACE_PERIOD / 2) };
-        let Err(lost) = shard.lease().guard(sim.sleep(rest)).await else {
+        // Not with `guard`: work that it drops keeps the shard from the next owner for the rest of the ttl.
+        let (lost, work) = (pin!(shard.lease().lost()), pin!(sim.sleep(rest)));
+        let Either::Left((lost, _)) = select(lost, work).await else {
             assert!(!hangs, "the grace period of {shard:?} has not ended");
             return;
         };

@@ -86,6 +86,14 @@ fn client_leaves_an_agent_that_is_full_because_it_is_cut_off() {
         }
         flood(&sim, follower).await;
         sim.sleep(S / 10).await;
+
+        // The flood comes in batches, which can leave room for single acquires.
+        for number in 0..64 {
+            let client = client_of(&sim, &format!("single-{number}"), &[follower]).await;
+            drop(sim.spawn_on(0, async move { drop(client.acquire("single").await) }));
+        }
+        sim.sleep(S / 10).await;
+
         let began = sim.now();
         let _ = modest.acquire("free").await.unwrap();
         sim.now() - began

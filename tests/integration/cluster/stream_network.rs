@@ -135,7 +135,8 @@ async fn settings_of_a_stream_network_are_checked() {
         assert!(matches!(&error, StartError::Config(it) if it.faults == [expected.clone()]), "{error}");
     }
     assert!(network.accept(tokio::io::duplex(1).0, "b").is_err());
-    let start = || builder().danger_plaintext().advertise("a").start_in_background();
+    // The start of a voter that its list lacks would end, and free the network.
+    let start = || builder().danger_plaintext().advertise("a").learner_only(true).start_in_background();
     let agent = start().await.unwrap();
     assert!(matches!(start().await, Err(StartError::Bind(BindError::NetworkInUse { .. }))));
     agent.shutdown().await;

@@ -16,7 +16,7 @@ async fn report(lease: Arc<Lease>) {
 
 #[tokio::main]
 async fn main() -> leasehold::Result<()> {
-    tracing_subscriber::fmt::init();
+    tracing_subscriber::fmt().with_max_level(tracing_subscriber::filter::LevelFilter::WARN).init();
     let cluster = leasehold::from_env().await?;
     cluster.lease("relay").singleton(relay)?;
     cluster.lease("report").cron("*/5 * * * * *").singleton(report)?;

@@ -9,6 +9,7 @@ pub(crate) mod timers;
 mod timing;
 mod tls_error;
 
+#[cfg(feature = "tls")]
 pub(crate) use self::address::address_list;
 pub(crate) use self::address::has_ipv6;
 #[cfg(feature = "http")]
@@ -16,7 +17,6 @@ pub(crate) use self::address::without_missing_ipv6;
 pub(crate) use self::address::{
     AddressKind, host_name, is_loopback, is_unspecified, normalize_address, plaintext_fault, split_address,
 };
-#[cfg(feature = "tls")]
 pub(crate) use self::error::THREE_CHOICES;
 pub(crate) use self::peers::LAN_CLUSTER_NAME;
 pub use self::{

@@ -128,7 +128,6 @@ fn bugs_of_a_fleet_are_found() {
                 "has forgotten its cluster"
             }
             InjectedBug::StopsWithoutLeaving => "survivors lost leases",
-            InjectedBug::JoinsStranger => "has joined the strangers",
             InjectedBug::OlderClusterGoesOn => "the older cluster gives up",
             _ => "two holders",
         };

@@ -22,8 +22,8 @@ use std::sync::Arc;
 
 use super::{
     BATCHES_VERSION, Command, EndReason, Entry, Event, FinalState, LeaseLocation, LeaseRecord, LeaseTable,
-    NameState, ORIGIN_VERSION, Outcome, Revocation, STRICT_DELAY_VERSION, TransferTo, Waiter,
-    outcome::CommandError, queue::Ticket, sets::Freed,
+    NameState, ORIGIN_VERSION, Outcome, ProgramIndex, Revocation, STRICT_DELAY_VERSION, SWEEP_VERSION,
+    TransferTo, Waiter, outcome::CommandError, queue::Ticket, sets::Freed,
 };
 use crate::{
     runtime::injected_bug::injected,
@@ -134,6 +134,9 @@ impl LeaseTable {
             self.version = version;
             self.ask_for_sweep();
         }
+        if self.version >= SWEEP_VERSION {
+            self.programs = ProgramIndex::default();
+        }
         if self.version >= BATCHES_VERSION {
             self.tombstones.split_off_retries(self.tombstones.horizon());
         }
@@ -154,7 +157,7 @@ impl LeaseTable {
     }
 
     /// `Release` and `Cancel`.
-    fn release(
+    pub(super) fn release(
         &mut self,
         ctx: &mut ApplyContext<'_>,
         id: LeaseId,
@@ -282,7 +285,7 @@ impl LeaseTable {
         reason: EndReason,
         exit_code: Option<i32>,
     ) -> Option<Ticket> {
-        let lease = self.names.get_mut(name).map(Arc::make_mut)?.holders.remove(token)?;
+        let lease = self.take_from(name, |state| state.holders.remove(token))?;
         let has_expired = reason == EndReason::Expired;
         let has_lock_delay = has_expired && lease.options.lock_delay_ms > 0;
         let was_used = reason != EndReason::Cancelled;
@@ -299,12 +302,12 @@ impl LeaseTable {
         if lease.revocation.is_none() && !has_lock_delay {
             return None;
         }
-        let state = self.names.get(name)?;
+        let waiter_of = |agent| self.names.get(name)?.waiter_of(agent);
         let chosen = match &lease.revocation {
-            Some(revocation) => revocation.successor.as_ref().and_then(|agent| state.waiter_of(agent)),
+            Some(revocation) => revocation.successor.as_ref().and_then(waiter_of),
             None if self.version >= STRICT_DELAY_VERSION => None,
             // In older formats, the last holder is exempt from its lock delay. It may wait again already.
-            None => state.waiter_of(&lease.owner.agent),
+            None => waiter_of(&lease.owner.agent),
         };
         if has_lock_delay && (lease.revocation.is_some() || chosen.is_none()) {
             self.start_lock_delay(ctx, name, lease);
@@ -329,7 +332,7 @@ impl LeaseTable {
             _ => reason,
         };
         let (lease_id, token, owner) = (lease.lease_id, lease.token, lease.owner.as_ref().clone());
-        self.programs.remove_lease(lease);
+        self.index_program(|index| index.remove_lease(lease));
         self.by_ttl.remove(lease.ttl_ms, lease_id);
         self.locations.remove(&lease_id);
         self.tombstones.insert(ctx.index, lease_id, reason.final_state());
@@ -357,7 +360,7 @@ impl LeaseRecord {
 
 impl NameState {
     /// The first waiter of this agent.
-    fn waiter_of(&self, agent: &AgentName) -> Option<Ticket> {
+    pub(super) fn waiter_of(&self, agent: &AgentName) -> Option<Ticket> {
         self.queue.find(&TransferTo::Agent(agent.clone()))
     }
 

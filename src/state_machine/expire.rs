@@ -11,8 +11,7 @@ use std::{
 
 use super::{
     EndReason, Event, ExpiryCause, FinalState, LeaseLocation, LeaseRecord, LeaseTable, LockDelay, Outcome,
-    TransferTo, apply::ApplyContext, memory_budget::entry_memory, outcome::CommandError, queue::Ticket,
-    sets::Freed,
+    apply::ApplyContext, memory_budget::entry_memory, outcome::CommandError, queue::Ticket, sets::Freed,
 };
 use crate::{
     runtime::injected_bug::injected,
@@ -116,7 +115,6 @@ impl LeaseTable {
     pub(super) fn start_lock_delay(&mut self, ctx: &mut ApplyContext<'_>, name: &Name, lease: LeaseRecord) {
         // Without a next token, no agent can get the name again, so the key doesn't matter.
         let key = self.next_token().unwrap_or(lease.token);
-        let Some(state) = self.names.get_mut(name).map(Arc::make_mut) else { return };
         let LeaseRecord { lease_id, owner, token, revocation, options, .. } = lease;
         let delay_ms = options.lock_delay_ms;
         let owner = owner.as_ref().clone();
@@ -133,20 +131,19 @@ impl LeaseTable {
             delay_ms,
         });
         let started_at_index = ctx.index;
-        state.lock_delay =
+        Arc::make_mut(self.names.entry(name.clone()).or_default()).lock_delay =
             Some(Box::new(LockDelay { lease_id, owner, token, delay_ms, started_at_index, key, revocation }));
     }
 
     /// Ends the lock delay of this name, if it is in one. Returns the waiter that gets the name first: the
     /// successor that a revocation named.
     pub(super) fn end_lock_delay(&mut self, ctx: &mut ApplyContext<'_>, name: &Name) -> Option<Ticket> {
-        let state = self.names.get_mut(name).map(Arc::make_mut)?;
-        let lock_delay = state.lock_delay.take()?;
+        let lock_delay = self.take_from(name, |state| state.lock_delay.take())?;
         self.usage.memory -= entry_memory(name, &lock_delay.owner.agent, 0);
         self.by_ttl.remove(lock_delay.delay_ms, lock_delay.lease_id);
         self.lock_delays.remove(&lock_delay.lease_id);
         ctx.events.push(Event::LockDelayEnded { name: name.clone(), lease_id: lock_delay.lease_id });
-        state.queue.find(&TransferTo::Agent(lock_delay.revocation?.successor?))
+        self.names.get(name)?.waiter_of(&lock_delay.revocation?.successor?)
     }
 }
 

@@ -24,7 +24,7 @@ impl LeaseTable {
     ) -> Option<Token> {
         let lease = self.new_lease(ctx, name, waiter, from_queue, any_of)?;
         let token = lease.token;
-        self.programs.add_lease(&lease);
+        self.index_program(|index| index.add_lease(&lease));
         self.by_ttl.insert(lease.ttl_ms, lease.lease_id);
         self.locations.insert(lease.lease_id, LeaseLocation::Holder(name.clone(), token));
         Arc::make_mut(self.names.entry(name.clone()).or_default()).holders.insert(lease);

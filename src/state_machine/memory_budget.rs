@@ -62,7 +62,7 @@ pub(super) fn set_memory(set: &NameSet, agent: &AgentName, metadata_len: usize) 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Usage {
     /// One shared value for each owner of leases and waiters, and how many names they have.
-    owners: BTreeMap<Arc<Owner>, usize>,
+    owners: BTreeMap<Owner, (Arc<Owner>, usize)>,
     pub(super) memory: u64,
     /// The remembered runs, and the leases and waiters that will become one.
     pub(super) runs: usize,
@@ -85,12 +85,12 @@ impl Usage {
     }
 
     fn add_owner(&mut self, owner: &Owner, names: usize) -> Arc<Owner> {
-        if let Some((shared, count)) = self.owners.range_mut::<Owner, _>(owner..=owner).next() {
+        if let Some((shared, count)) = self.owners.get_mut(owner) {
             *count += names;
             return shared.clone();
         }
         let shared = Arc::new(owner.clone());
-        self.owners.insert(shared.clone(), names);
+        self.owners.insert(owner.clone(), (shared.clone(), names));
         shared
     }
 
@@ -108,7 +108,7 @@ impl Usage {
     }
 
     fn remove_owner(&mut self, owner: &Owner, names: usize) {
-        if let Some(count) = self.owners.get_mut(owner) {
+        if let Some((_, count)) = self.owners.get_mut(owner) {
             *count = count.saturating_sub(names);
             if *count == 0 {
                 self.owners.remove(owner);
@@ -130,7 +130,7 @@ impl Usage {
     /// The number of names that the leases and waiters of an agent have.
     pub(super) fn count_of_agent(&self, agent: &AgentName) -> usize {
         let owner = |node| Owner { agent: agent.clone(), node: NodeId::from_bits(node) };
-        self.owners.range::<Owner, _>(owner(0)..=owner(u64::MAX)).map(|(_, count)| count).sum()
+        self.owners.range(owner(0)..=owner(u64::MAX)).map(|(_, (_, count))| count).sum()
     }
 }
 

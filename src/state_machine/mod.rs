@@ -112,7 +112,10 @@ mod scenarios;
 #[path = "tests/testing.rs"]
 mod testing;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, btree_map},
+    sync::Arc,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -144,7 +147,7 @@ use self::{
     queue::{Ticket, WaitQueue},
     rare_options::BoxedOptions,
     runs::Run,
-    sets::{Programs, Sets},
+    sets::{ProgramIndex, Sets},
     tombstones::Tombstones,
     ttl_index::TtlIndex,
 };
@@ -177,7 +180,7 @@ pub(crate) struct LeaseTable {
     /// The keys of `names` that have a queue.
     queued_names: BTreeMap<Name, ()>,
     sets: Sets,
-    programs: Programs,
+    programs: ProgramIndex,
     /// Where to find each lease id that holds or waits. It shares the names' text with `names`.
     locations: BlockMap<LeaseId, LeaseLocation>,
     /// The names with a lock delay, by the lease id whose expiry started it.
@@ -278,6 +281,18 @@ impl Default for TableLimits {
             ended_ids: ENDED_IDS_MAX,
             runs: RUNS_MAX,
         }
+    }
+}
+
+impl LeaseTable {
+    /// Takes a lease, a waiter or the lock delay from a name. A name that has nothing left leaves the table.
+    fn take_from<T>(&mut self, name: &Name, take: impl FnOnce(&mut NameState) -> Option<T>) -> Option<T> {
+        let btree_map::Entry::Occupied(mut state) = self.names.entry(name.clone()) else { return None };
+        let taken = take(Arc::make_mut(state.get_mut()));
+        if state.get().is_unused() {
+            state.remove();
+        }
+        taken
     }
 }
 

@@ -11,7 +11,7 @@
 //! name. So a handover costs one commit (rule L6). If sets wait, too, `sets/turns.rs` and the leader's sweep decide the order
 //! among them and the first waiters.
 
-use std::{collections::btree_map, sync::Arc};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -164,11 +164,11 @@ impl LeaseTable {
         if !state.can_grant(mode) || self.is_blocked_by_set(name, mode) {
             return None;
         }
-        let waiter = self.names.get_mut(name).map(Arc::make_mut)?.queue.remove(ticket)?;
+        let waiter = self.take_from(name, |state| state.queue.remove(ticket))?;
         self.grant_to_waiter(ctx, name, waiter)
     }
 
-    /// Grants a name that may have become free. Removes a name without holders, lock delay and waiters.
+    /// Grants a name that may have become free.
     pub(super) fn grant_to_next_waiters(&mut self, ctx: &mut ApplyContext<'_>, name: &Name) {
         if self.sets.waiters.is_empty() {
             self.grant_to_first_waiters(ctx, name);
@@ -179,34 +179,26 @@ impl LeaseTable {
 
     /// The same if no set waits for the name. The first waiters get it, as long as they are compatible with its holders.
     pub(super) fn grant_to_first_waiters(&mut self, ctx: &mut ApplyContext<'_>, name: &Name) {
-        while let btree_map::Entry::Occupied(entry) = self.names.entry(name.clone()) {
-            let state = entry.get();
-            let Some(first) = state.queue.first() else {
-                if state.is_unused() {
-                    entry.remove();
-                }
-                return;
-            };
+        while let Some(state) = self.queued_names.get(name).and_then(|()| self.names.get(name))
+            && let Some(&Waiter { mode, .. }) = state.queue.first()
+        {
             injected!(FreePermitsWithheld => if state.holders.len() > 0 { return });
-            let mode = first.mode;
             if !state.can_grant(mode) || self.is_blocked_by_set(name, mode) {
                 return;
             }
-            let state = self.names.get_mut(name).map(Arc::make_mut);
-            let Some(waiter) = state.and_then(|state| state.queue.pop()) else { return };
-            self.grant_to_waiter(ctx, name, waiter);
+            self.grant_to_first_waiter(ctx, name);
         }
     }
 
-    pub(super) fn remove_if_unused(&mut self, name: &Name) {
-        if self.names.get(name).is_some_and(|state| state.is_unused()) {
-            self.names.remove(name);
+    pub(super) fn grant_to_first_waiter(&mut self, ctx: &mut ApplyContext<'_>, name: &Name) {
+        if let Some(waiter) = self.take_from(name, |state| state.queue.pop()) {
+            self.grant_to_waiter(ctx, name, waiter);
         }
     }
 
     /// Grants a name to a waiter that was removed from the queue. Without a next token, the waiter gets
     /// nothing.
-    pub(super) fn grant_to_waiter(
+    fn grant_to_waiter(
         &mut self,
         ctx: &mut ApplyContext<'_>,
         name: &Name,
@@ -230,9 +222,7 @@ impl LeaseTable {
         ticket: Ticket,
         reason: FinalState,
     ) {
-        let state = self.names.get_mut(name).map(Arc::make_mut);
-        let waiter = state.and_then(|state| state.queue.remove(ticket));
-        if let Some(waiter) = waiter {
+        if let Some(waiter) = self.take_from(name, |state| state.queue.remove(ticket)) {
             self.forget_waiter(ctx, name, waiter, reason);
         }
     }
@@ -252,7 +242,7 @@ impl LeaseTable {
         let id = waiter.lease_id;
         self.waiter_count += 1;
         self.by_ttl.insert(waiter.ttl_ms, id);
-        self.programs.add_waiter(&waiter);
+        self.index_program(|index| index.add_waiter(&waiter));
         let queue = &mut Arc::make_mut(self.names.entry(name.clone()).or_default()).queue;
         let ticket = queue.push(waiter);
         if queue.len() == 1 {
@@ -264,7 +254,7 @@ impl LeaseTable {
     /// A waiter was removed from its queue.
     fn uncount_waiter(&mut self, name: &Name, waiter: &Waiter) {
         self.waiter_count = self.waiter_count.saturating_sub(1);
-        self.programs.remove_waiter(waiter);
+        self.index_program(|index| index.remove_waiter(waiter));
         if self.names.get(name).is_none_or(|state| state.queue.len() == 0) {
             self.queued_names.remove(name);
         }

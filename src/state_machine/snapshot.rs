@@ -239,7 +239,9 @@ impl LeaseTable {
                 }
                 Record::EndedIds(ended) => {
                     for (index, id, state) in ended {
-                        table.tombstones.insert(index, id, state);
+                        if table.tombstones.get(&id).is_none() {
+                            table.tombstones.insert(index, id, state);
+                        }
                     }
                 }
                 Record::SetLeases(leases) => {
@@ -285,7 +287,7 @@ impl LeaseTable {
     fn restore_lease(&mut self, name: Name, mut lease: LeaseRecord) -> Result<(), SnapshotError> {
         let (id, token) = (lease.lease_id, lease.token);
         lease.owner = self.usage.add(&name, &lease.owner, lease.extra_bytes());
-        self.programs.add_lease(&lease);
+        self.index_program(|index| index.add_lease(&lease));
         if lease.options.period_ms > 0 {
             self.usage.add_run();
         }

@@ -161,8 +161,8 @@ impl Tombstones {
         self.list_of(id).ended.get(*id).map(|(_, state)| state)
     }
 
-    /// Remembers that an id ended at this index. An id that is remembered already keeps its first state and
-    /// its age.
+    /// Remembers that an id ended at this index. It must not be remembered already, as no id is that has held or waited until now
+    /// (invariant 3).
     pub(super) fn insert(&mut self, index: u64, id: LeaseId, state: FinalState) {
         let list = self.of_retries.as_mut().filter(|_| id.is_retry()).unwrap_or(&mut self.first);
         if let Some((index, _)) = list.ended.push(id, (index.to_le_bytes(), state), self.max) {
@@ -226,8 +226,6 @@ mod tests {
         tombstones.insert(5, id(1), FinalState::Released);
         tombstones.insert(6, id(2), FinalState::Expired);
         assert_eq!((tombstones.horizon(), tombstones.len()), (0, 2));
-        // A second end changes neither the state nor the age.
-        tombstones.insert(7, id(1), FinalState::Cancelled);
         assert_eq!(tombstones.get(&id(1)), Some(FinalState::Released));
         tombstones.insert(8, id(3), FinalState::Released);
         assert_eq!((tombstones.horizon(), tombstones.len(), tombstones.get(&id(1))), (5, 2, None));

@@ -123,7 +123,8 @@ impl<V: Copy> FifoMap<V> {
         (hash as u32, (hash >> u32::BITS) as u16)
     }
 
-    fn find(&self, id: LeaseId, (bits, tag): (u32, u16)) -> Option<V> {
+    pub(crate) fn get(&self, id: LeaseId) -> Option<V> {
+        let (bits, tag) = self.hash(id);
         let mut age = self.newest.wrapping_sub(self.buckets[self.slot(bits)]);
         while (age as usize) < self.len() {
             let link = self.links[self.slot(self.newest.wrapping_sub(age))];
@@ -141,31 +142,24 @@ impl<V: Copy> FifoMap<V> {
         None
     }
 
-    pub(crate) fn get(&self, id: LeaseId) -> Option<V> {
-        self.find(id, self.hash(id))
-    }
-
-    /// Adds the newest entry, unless the map has this id. If that would make more than `len_max` entries, or than [`LEN_MAX`], the
+    /// Adds the newest entry, with an id that the map lacks. If that would make more than `len_max` entries, or than [`LEN_MAX`], the
     /// oldest one leaves, and its value is returned.
     pub(crate) fn push(&mut self, id: LeaseId, value: V, len_max: usize) -> Option<V> {
         let is_full = self.len() >= len_max.min(LEN_MAX);
         if !is_full && self.len() == self.buckets.len() {
             let old = std::mem::replace(self, Self::with_buckets(2 * self.len(), self.newest));
-            old.entries.iter().for_each(|(id, value)| self.append(id, self.hash(id), *value));
-        }
-        let hash = self.hash(id);
-        if self.find(id, hash).is_some() {
-            return None;
+            old.entries.iter().for_each(|(id, value)| self.append(id, *value));
         }
         if len_max == 0 {
             return Some(value);
         }
         let oldest = is_full.then(|| self.remove_oldest());
-        self.append(id, hash, value);
+        self.append(id, value);
         oldest
     }
 
-    fn append(&mut self, id: LeaseId, (bits, tag): (u32, u16), value: V) {
+    fn append(&mut self, id: LeaseId, value: V) {
+        let (bits, tag) = self.hash(id);
         self.newest = self.newest.wrapping_add(1);
         let (bucket, link) = (self.slot(bits), self.slot(self.newest));
         let older = std::mem::replace(&mut self.buckets[bucket], self.newest);
@@ -222,7 +216,10 @@ mod tests {
                 }
                 let known = list.iter().find(|(other, _)| *other == id).map(|(_, value)| *value);
                 prop_assert_eq!(map.get(id), known);
-                list.extend(known.is_none().then_some((id, step)));
+                if known.is_some() {
+                    continue;
+                }
+                list.push_back((id, step));
                 let oldest = if list.len() > len_max { list.pop_front() } else { None };
                 prop_assert_eq!(map.push(id, step, len_max), oldest.map(|(_, value)| value));
             }

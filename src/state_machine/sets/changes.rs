@@ -117,7 +117,7 @@ impl LeaseTable {
     /// Adds a lease whose token is larger than those of all other sets.
     pub(in crate::state_machine) fn insert_set_lease(&mut self, held: SetLease) {
         let token = held.lease.token;
-        self.programs.add_lease(&held.lease);
+        self.index_program(|index| index.add_lease(&held.lease));
         self.by_ttl.insert(held.lease.ttl_ms, held.lease.lease_id);
         self.locations.insert(held.lease.lease_id, LeaseLocation::SetHolder(token));
         self.sets.held.insert(&held.set, held.lease.mode, token.get());
@@ -128,7 +128,7 @@ impl LeaseTable {
     pub(in crate::state_machine) fn insert_set_waiter(&mut self, waiter: SetWaiter) {
         let order = waiter.waiter.queued_at_index;
         self.waiter_count += 1;
-        self.programs.add_waiter(&waiter.waiter);
+        self.index_program(|index| index.add_waiter(&waiter.waiter));
         self.by_ttl.insert(waiter.waiter.ttl_ms, waiter.waiter.lease_id);
         self.locations.insert(waiter.waiter.lease_id, LeaseLocation::SetWaiter(order));
         self.sets.wanted.insert(&waiter.set, waiter.waiter.mode, order);
@@ -139,7 +139,7 @@ impl LeaseTable {
     pub(super) fn take_set_waiter(&mut self, order: u64) -> Option<SetWaiter> {
         let waiter = Arc::unwrap_or_clone(self.sets.waiters.remove(&order)?);
         self.waiter_count = self.waiter_count.saturating_sub(1);
-        self.programs.remove_waiter(&waiter.waiter);
+        self.index_program(|index| index.remove_waiter(&waiter.waiter));
         self.sets.wanted.remove(&waiter.set, order);
         Some(waiter)
     }

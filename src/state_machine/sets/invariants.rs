@@ -1,6 +1,6 @@
 //! The part of the table's invariants (`src/state_machine/invariants.rs`) that is about sets.
 
-use super::{Demand, Programs, SETS_VERSION, SWEEP_VERSION, SetIndex, conflicts::Blocker};
+use super::{Demand, ProgramIndex, SETS_VERSION, SWEEP_VERSION, SetIndex, conflicts::Blocker};
 use crate::{
     state_machine::{
         LeaseLocation, LeaseTable, Violation,
@@ -82,16 +82,17 @@ impl LeaseTable {
 
     /// Checks the rest of invariant 2: each waiter is listed under its name and its program.
     pub(crate) fn check_waiters(&self) -> Result<(), Violation> {
+        let mut programs = ProgramIndex::default();
         if self.version() < SWEEP_VERSION {
             self.check_obstacles()?;
+            self.all_leases().for_each(|lease| programs.add_lease(lease));
+            self.all_waiters().for_each(|waiter| programs.add_waiter(waiter));
         }
+
         let queued = self.names.iter().filter(|(_, state)| state.queue.len() > 0).map(|(name, _)| name);
         require(queued.eq(self.queued_names.keys()), 2, || {
             "the names with a queue are listed wrongly".to_owned()
         })?;
-        let mut programs = Programs::default();
-        self.all_leases().for_each(|lease| programs.add_lease(lease));
-        self.all_waiters().for_each(|waiter| programs.add_waiter(waiter));
         require(programs == self.programs, 2, || {
             "the leases and waiters of the programs are wrong".to_owned()
         })

@@ -48,7 +48,7 @@ pub(super) use self::sweep::Graph;
 pub(crate) use self::{conflicts::Demand, obstacles::Chains, sweep::Sweep};
 pub(super) use self::{
     index::{Lane, SetIndex, with_prefix},
-    programs::Programs,
+    old_rule::ProgramIndex,
     turns::Freed,
 };
 use super::{LeaseRecord, Waiter};

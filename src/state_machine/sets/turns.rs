@@ -8,7 +8,7 @@
 //!
 //! Rejected: leaving every grant to the sweep. Each handover in a large pool would take a whole sweep.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::collections::BTreeMap;
 
 use super::{Demand, SWEEP_VERSION, index::below};
 use crate::{
@@ -58,7 +58,6 @@ impl LeaseTable {
 
         let mut turns = BTreeMap::new();
         for freed in freed {
-            self.remove_if_unused(&freed.member.name);
             if self.is_small(&freed.member) {
                 turns.extend(self.first_waiters(&freed));
             } else {
@@ -128,11 +127,7 @@ impl LeaseTable {
     /// next token, the waiter ends instead.
     pub(super) fn grant_from_queue(&mut self, ctx: &mut ApplyContext<'_>, demand: &Demand, name: &Name) {
         if demand.plain_name().is_some() {
-            let state = self.names.get_mut(name).map(Arc::make_mut);
-            if let Some(waiter) = state.and_then(|state| state.queue.pop()) {
-                self.grant_to_waiter(ctx, name, waiter);
-            }
-            self.remove_if_unused(name);
+            self.grant_to_first_waiter(ctx, name);
         } else if !self.has_next_token() {
             self.remove_set_waiter(ctx, demand.order, FinalState::OutOfTokens);
         } else if let Some(waiter) = self.take_set_waiter(demand.order) {

@@ -14,10 +14,12 @@
 //! | Does a waiter wait for a request? | `search.rs` |
 
 mod passing;
+mod program_index;
 mod search;
 
 use std::collections::BTreeSet;
 
+pub(in crate::state_machine) use self::program_index::ProgramIndex;
 use self::search::EarlierHolders;
 use super::{Demand, Freed, Lane, SWEEP_VERSION};
 use crate::{
@@ -94,8 +96,7 @@ impl LeaseTable {
     }
 
     /// Adds the waiters that overlap this member, from this place in the log on.
-    fn add_turns(&mut self, turns: &mut Turns, member: &SetMember, only_exclusive: bool, from: u64) {
-        self.remove_if_unused(&member.name);
+    fn add_turns(&self, turns: &mut Turns, member: &SetMember, only_exclusive: bool, from: u64) {
         for (name, queue) in self.queues_in(member) {
             let first = queue.first().map(|first| first.queued_at_index).filter(|order| *order >= from);
             turns.extend(first.map(|order| (order, Line::Queue(name.clone()))));

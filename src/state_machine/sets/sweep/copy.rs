@@ -68,7 +68,9 @@ impl Queues {
         let reader = Reader { read, index };
         let waiters = reader.waiters();
 
-        let wanted: BTreeSet<_> = waiters.iter().chain(new).flat_map(Demand::members).collect();
+        // Waiters share most of their names, and `collect` would first sort all repetitions.
+        let mut wanted = BTreeSet::new();
+        wanted.extend(waiters.iter().chain(new).flat_map(Demand::members));
         let roots: BTreeSet<_> =
             wanted.iter().filter(|one| one.is_subtree).map(|one| one.name.as_str()).collect();
         let (mut leases, mut lanes) = (Vec::new(), BTreeSet::new());

@@ -10,13 +10,13 @@
 //! - **Ended lease ids** (rule L7): an id may have ended after the copy's last entry, and the table doesn't
 //!   remember that. So all ids count as forgotten, with `index` as the horizon. Every acquire from before the
 //!   recovery has a smaller `seen` and is refused as too old.
-//! - **Slots** (rule L13) that began before the recovery may have run, so they are not granted.
+//! - **Slots** (rule L13) that began before the recovery may have run, so they are not granted. Their waiters are cancelled.
 //!
 //! All leases of the old cluster must have ended before the new one begins (`src/agent/disaster_recovery.rs`). Rejected: a time
 //! without grants in the new cluster, which would need a clock in the replicated state; ending all leases in this table,
 //! because the copy may not know all of them.
 
-use super::{LeaseTable, tombstones::Tombstones};
+use super::{EndReason, LeaseTable, apply::ApplyContext, tombstones::Tombstones};
 use crate::types::Token;
 
 impl LeaseTable {
@@ -27,9 +27,23 @@ impl LeaseTable {
         self.last_token = self.last_token.max(Some(tokens_above));
         self.origin.has_had_memory = false;
         self.forget_slots_until(now_unix_ms, now_unix_ms);
+        self.cancel_slot_waiters(now_unix_ms);
         self.tombstones = Tombstones::with_horizon(self.limits.ended_ids, index);
         self.raise_version(self.version);
         self
+    }
+
+    /// A waiter's slot is checked when it joins the queue and after each run, but not at its grant.
+    fn cancel_slot_waiters(&mut self, now_unix_ms: u64) {
+        let waiters = self.all_waiters().filter(|waiter| waiter.options.slot.is_some());
+        let ids: Vec<_> = waiters.map(|waiter| waiter.lease_id).collect();
+
+        // The last one first, so that no cancellation gives another one its turn.
+        let events = &mut Vec::new();
+        let ctx = &mut ApplyContext { index: self.applied, term: 0, wall_unix_ms: now_unix_ms, events };
+        for id in ids.into_iter().rev() {
+            self.release(ctx, id, EndReason::Cancelled, None);
+        }
     }
 
     /// The longest time in milliseconds for which anything in the table can still block a name: a ttl and the

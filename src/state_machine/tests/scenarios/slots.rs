@@ -113,6 +113,19 @@ fn new_or_recovered_cluster_skips_the_slot_under_way_unless_it_has_no_predecesso
 }
 
 #[test]
+fn waiter_in_a_recovered_copy_gets_no_slot_that_the_lost_majority_may_have_run() {
+    let mut scenario = Scenario::for_jobs();
+    for request in [acquire(1), job(2, START, HOUR), job(3, START, HOUR), acquire(4)] {
+        scenario.acquire_at(START, request);
+    }
+
+    scenario.table = scenario.table.recovered(100, token(1 << 20), START + 1);
+    scenario.index = 100;
+    scenario.apply_at(START + 2, Command::Release { lease_id: id(1), exit_code: None });
+    assert_eq!([2, 3, 4].map(|n| scenario.holds(n)), [false, false, true]);
+}
+
+#[test]
 fn only_the_failed_run_of_the_same_slot_can_be_repeated() {
     let mut scenario = Scenario::for_jobs();
     let retry = |n, start| Acquire { retry_failed: true, ..job(n, start, HOUR) };

@@ -147,7 +147,7 @@ impl LeaseRequest {
     /// A single acquire of a scheduled job.
     pub(super) async fn acquire_job(self, wait: bool) -> Result<Lease, AcquireError> {
         let context = self.context.clone();
-        match self.acquire_slot(wait).await {
+        match self.acquire_due_slot(wait).await {
             Err(AcquireError::SlotMissed { name, slot, reason: MissReason::Ended }) => {
                 Err(error_after_slot(&context, name, slot).await)
             }
@@ -156,14 +156,17 @@ impl LeaseRequest {
     }
 
     /// Acquires the chosen slot, or else the one that is due.
-    async fn acquire_slot(mut self, wait: bool) -> Result<Lease, AcquireError> {
+    async fn acquire_due_slot(self, wait: bool) -> Result<Lease, AcquireError> {
         #[cfg(feature = "cron")]
-        let schedule = self.job.schedule()?;
-        #[cfg(feature = "cron")]
-        if let (Some(schedule), None) = (&schedule, self.job.slot) {
-            self = self.for_slot(schedule.due_slot()?);
+        if let Some(schedule) = self.job.schedule()? {
+            let slot = self.job.slot.map_or_else(|| schedule.due_slot(), |request| Ok(request.slot))?;
+            return Ok(self.for_slot(slot).acquire_slot(wait).await?.in_slot(&schedule, slot));
         }
+        self.acquire_slot(wait).await
+    }
 
+    /// Acquires the chosen slot, between its start and its end.
+    async fn acquire_slot(mut self, wait: bool) -> Result<Lease, AcquireError> {
         let mut on_wait = self.on_wait.take();
         let mut acquisition = self.validate(wait)?;
         let Some(slot) = acquisition.slot() else { return Arc::new(acquisition).run(&mut on_wait).await };
@@ -173,22 +176,10 @@ impl LeaseRequest {
         acquisition.started_at = acquisition.context.requester.clock().now();
 
         let acquisition = Arc::new(acquisition);
-        let result = match runtime::select2(
-            sleep_until(slot.end_unix_ms),
-            acquisition.clone().run(&mut on_wait),
-        )
-        .await
-        {
+        match runtime::select2(sleep_until(slot.end_unix_ms), acquisition.clone().run(&mut on_wait)).await {
             Either::First(()) => Err(acquisition.missed(slot, MissReason::Ended)),
             Either::Second(result) => result,
-        };
-
-        #[cfg(feature = "cron")]
-        let result = result.map(|mut lease| {
-            lease.slot = schedule.map(|schedule| Box::new(schedule.in_zone(slot.start_unix_ms)));
-            lease
-        });
-        result
+        }
     }
 }
 
@@ -199,6 +190,11 @@ impl Lease {
     #[must_use]
     pub fn slot(&self) -> Option<&jiff::ZonedDateTime> {
         self.slot.as_deref()
+    }
+
+    fn in_slot(mut self, schedule: &Schedule, slot: Slot) -> Self {
+        self.slot = Some(Box::new(schedule.in_zone(slot.start_unix_ms)));
+        self
     }
 }
 

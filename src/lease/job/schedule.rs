@@ -32,9 +32,10 @@ impl Schedule {
         // With croner's default rule, `15,45 2 * * *` is skipped in spring and doubled in autumn. With a year, a schedule would end.
         let parser =
             CronParser::builder().fixed_time_rule(FixedTimeRule::NoWildcard).year(Year::Disallowed).build();
-        let cron = parser.parse(expression).map_err(|error| ScheduleError::Expression {
-            expression: expression.to_owned(),
-            detail: error.to_string().trim_end_matches('.').to_owned(),
+        let cron = parser.parse(expression).map_err(|error| {
+            let field = wrong_field(&parser, expression).map_or_default(|field| format!(", in {field}"));
+            let detail = format!("{}{field}", error.to_string().trim_end_matches('.'));
+            ScheduleError::Expression { expression: expression.to_owned(), detail }
         })?;
 
         // Never the host's data, so that all hosts with one build name the same slots.
@@ -81,6 +82,19 @@ impl Schedule {
         let timestamp = i64::try_from(unix_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
         timestamp.unwrap_or(Timestamp::MAX).to_zoned_datetime(self.zone.clone())
     }
+}
+
+/// The first field that is also refused by itself. The parser's errors name none.
+fn wrong_field(parser: &CronParser, expression: &str) -> Option<String> {
+    const FIELDS: [&str; 6] = ["second", "minute", "hour", "day", "month", "weekday"];
+    let words: Vec<&str> = expression.split_whitespace().collect();
+    let first = FIELDS.len().checked_sub(words.len()).filter(|first| *first <= 1)?;
+
+    (first..FIELDS.len()).zip(words).find_map(|(at, word)| {
+        let mut alone = ["*"; FIELDS.len()];
+        alone[at] = word;
+        parser.parse(&alone.join(" ")).is_err().then(|| format!("the {} {word:?}", FIELDS[at]))
+    })
 }
 
 #[cfg(test)]
@@ -164,7 +178,8 @@ mod tests {
         for (expression, zone, expected) in [
             ("", "UTC", "empty"),
             ("0 2 * *", "UTC", "fields"),
-            ("0 25 * * *", "UTC", "out of bounds"),
+            ("0 25 * * *", "UTC", "out of bounds, in the hour \"25\""),
+            ("0 0 2 * * MONDAY,X", "UTC", "in the weekday"),
             ("0 0 0 1 1 * 2030", "UTC", "no cron expression"),
             ("@reboot", "UTC", "no cron expression"),
             ("0 0 30 2 *", "UTC", "matches no time"),

@@ -82,7 +82,7 @@ impl SlotLoop {
             match result {
                 Ok(lease) => {
                     self.settle(slot);
-                    return Ok(lease);
+                    return Ok(lease.in_slot(&self.schedule, slot));
                 }
                 Err(AcquireError::AlreadyRan { run, .. }) if !run.has_failed() => self.settle(slot),
                 Err(error @ (AcquireError::AlreadyRan { .. } | AcquireError::SlotMissed { .. })) => {

@@ -53,11 +53,12 @@ impl Entry {
     /// An upper bound for its encoded size. A command whose size has no small bound counts as a whole log entry.
     pub(crate) fn bytes_max(&self) -> usize {
         match &self.command {
-            Command::Acquire(acquire) if acquire.set.is_none() => {
+            Command::Acquire(acquire) => {
+                let set = acquire.set.as_ref().map_or(0, |set| 4 + 4 * set.len() + set.bytes());
                 let texts = acquire.name.as_str().len() + acquire.owner.agent.as_str().len();
                 let unused_id = if acquire.unused_lease_id.is_some() { 20 } else { 0 };
                 let slot = if acquire.slot.is_some() { 28 } else { 0 };
-                117 + texts + unused_id + slot + acquire.extra_bytes()
+                117 + set + texts + unused_id + slot + acquire.extra_bytes()
             }
             Command::Release { .. } | Command::Cancel { .. } => 40,
             _ => ENTRY_BYTES_MAX,
@@ -390,7 +391,10 @@ mod tests {
                 needs_earlier_run: true,
             })),
         };
-        for command in [Command::Acquire(acquire), Command::Release { lease_id, exit_code: Some(i32::MIN) }] {
+        let set = NameSet::any((0..251).map(|n| format!("{n:0251}"))).unwrap();
+        let with_set = Acquire { set: Some(set), ..acquire.clone() };
+        let release = Command::Release { lease_id, exit_code: Some(i32::MIN) };
+        for command in [Command::Acquire(acquire), Command::Acquire(with_set), release] {
             let entry = Entry { wall_unix_ms: u64::MAX, command };
             // The rest is for the head of the log entry.
             assert!(codec::encode(&entry).len() + 2 <= entry.bytes_max(), "{entry}");

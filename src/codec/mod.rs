@@ -16,7 +16,11 @@ mod version;
 
 use std::marker::PhantomData;
 
-use bincode::config::{Configuration, Limit, LittleEndian, Varint};
+use bincode::{
+    config::{Configuration, Limit, LittleEndian, Varint},
+    enc::write::Writer,
+    error::EncodeError,
+};
 use serde::{Serialize, de::DeserializeOwned};
 
 use self::bounded::Bounded;
@@ -105,13 +109,24 @@ pub(crate) fn encode_for<T: Serialize>(version: u8, value: &T) -> Vec<u8> {
 fn encode_in<T: Serialize>(version: u8, value: &T, bytes: &mut Vec<u8>) -> u8 {
     bytes.push(version);
     let start = bytes.len();
-    let encode = || bincode::serde::encode_into_std_write(value, bytes, bincode::config::standard());
+    let encode = || bincode::serde::encode_into_writer(value, Appender(bytes), bincode::config::standard());
     let (encoded, complete_since) = version::in_version(version, encode);
     if let Err(error) = encoded {
         tracing::error!(type_name = std::any::type_name::<T>(), %error, "could not encode a value");
         bytes.truncate(start);
     }
     complete_since
+}
+
+/// Writes to the end of a vector. bincode's adapter for `io::Write` takes twice as long for each number.
+struct Appender<'a>(&'a mut Vec<u8>);
+
+impl Writer for Appender<'_> {
+    #[inline]
+    fn write(&mut self, bytes: &[u8]) -> Result<(), EncodeError> {
+        self.0.extend_from_slice(bytes);
+        Ok(())
+    }
 }
 
 /// Decodes a value that [`encode`] or [`encode_for`] wrote.

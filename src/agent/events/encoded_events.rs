@@ -169,22 +169,22 @@ impl EncodedEvents {
     fn ranks(&self, groups: &[u16]) -> Vec<Rank> {
         // Names are counted one by one only in the groups with many events or a loss. A count for each would take much memory.
         let mut counts = vec![0_usize; NAME_GROUPS.into()];
-        let mut is_counted = vec![false; NAME_GROUPS.into()];
+        let mut has_loss = vec![false; NAME_GROUPS.into()];
         for (summary, group) in self.events.headers().zip(groups) {
             let group = usize::from(*group);
             counts[group] += 1;
-            is_counted[group] |= counts[group] > HISTORY_EVENTS_PER_NAME || summary.class == EventClass::Loss;
+            has_loss[group] |= summary.class == EventClass::Loss;
         }
-        let counted_events = || {
-            let positions =
-                (0..self.len()).rev().filter(|position| is_counted[usize::from(groups[*position])]);
-            positions.filter_map(|position| Some((position, self.get(position)?)))
+        let is_counted = |group: usize| counts[group] > HISTORY_EVENTS_PER_NAME || has_loss[group];
+        let event_if = |position: usize, is_wanted: &dyn Fn(usize) -> bool| {
+            if is_wanted(groups[position].into()) { self.get(position) } else { None }
         };
 
         // From the latest event back: the number of events of each name so far, and the rank that its losses give it.
         let mut names = std::collections::HashMap::<&[u8], (usize, Rank)>::new();
         let mut ranks = vec![Rank::Routine; self.len()];
-        for (position, event) in counted_events() {
+        for position in (0..self.len()).rev() {
+            let Some(event) = event_if(position, &is_counted) else { continue };
             let (count, rank) = names.entry(event.name).or_insert((0, Rank::Routine));
             *count += 1;
             if *count > HISTORY_EVENTS_PER_NAME {
@@ -194,9 +194,9 @@ impl EncodedEvents {
             }
         }
 
-        for (position, event) in counted_events() {
-            if ranks[position] != Rank::Surplus {
-                ranks[position] = names[event.name].1;
+        for (position, rank) in ranks.iter_mut().enumerate().filter(|(_, rank)| **rank != Rank::Surplus) {
+            if let Some(event) = event_if(position, &|group| has_loss[group]) {
+                *rank = names[event.name].1;
             }
         }
         ranks

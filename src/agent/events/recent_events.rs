@@ -171,14 +171,15 @@ impl RecentEvents {
             if last.replace(origin) != Some(origin) {
                 (bytes, count) = (0, 0);
             }
-            (bytes, count) = (bytes + event.size(), count + 1);
+            let size = event.size();
+            (bytes, count) = (bytes + size, count + 1);
             if bytes > WATCH_ENTRY_BYTES || count > WATCH_BACKLOG_MAX {
                 // No response to a watcher has room for them. Watchers get the current leases instead.
                 self.hide_from_watches(origin.index);
             }
             self.record.clear();
             let form = Form::new(event, origin.index, time, &mut self.record);
-            self.events.push_back(Header { origin, size: event.size() as u32, form }, &self.record);
+            self.events.push_back(Header { origin, size: size as u32, form }, &self.record);
             self.waiting.wake_for(origin.index, event);
         }
         self.untaken += events.len();

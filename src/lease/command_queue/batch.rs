@@ -60,7 +60,7 @@ impl Queued {
     /// Releases have a class of their own in the admission, so they share no request with acquires.
     fn is_release(&self) -> bool {
         match &self.command {
-            Command::Ready(request) => matches!(request, BatchedRequest::Release { .. }),
+            Command::Ready(request) => matches!(**request, BatchedRequest::Release { .. }),
             command => matches!(command, Command::Release(..)),
         }
     }
@@ -77,7 +77,7 @@ impl Queued {
         let time_before = self.deadline.last_remaining();
         let time_left = self.deadline.remaining(now).unwrap_or_default();
         CommandState {
-            is_acquire_with_id: matches!(self.command, Command::Ready(BatchedRequest::Acquire(_))),
+            is_acquire_with_id: matches!(self.command, Command::Ready(_)) && !self.is_release(),
             may_have_effect: self.may_have_effect,
             time_before,
             time_left,
@@ -239,7 +239,7 @@ impl Batch {
                     requests.push(BatchedRequest::Release { lease_id: release.lease_id(), exit_code });
                 }
                 Command::Renew(id) => renewals.push(id),
-                Command::Ready(ref request) => requests.push(request.clone()),
+                Command::Ready(ref request) => requests.push(BatchedRequest::clone(request)),
             }
         }
         let call = if renewals.is_empty() { Call::commands(requests) } else { Call::renewals(renewals) };
@@ -267,7 +267,7 @@ impl Batch {
         acquires.retain_mut(|queued| {
             let Command::Acquire(acquisition) = &queued.command else { return true };
             let Some(acquire) = acquisition.begin_request(owner.clone(), seen, now) else { return false };
-            queued.command = Command::Ready(BatchedRequest::Acquire(acquire));
+            queued.command = Command::Ready(Box::new(BatchedRequest::Acquire(acquire)));
             true
         });
         Ok(())

@@ -6,6 +6,9 @@
 //! A run queues the waiters, releases one lease, waits for the grants that must follow, and cancels the rest. From the first request
 //! on, another client renews an unrelated lease and asks for the status, again and again. The agent has a data directory. It, the
 //! load and that client each have a runtime of their own.
+//!
+//! Each run is a new process, because memory that an earlier run has touched would favour the smaller size. The growth compares the
+//! medians of the runs, and the longest renewal is that of all runs.
 
 #![allow(
     clippy::disallowed_methods,
@@ -16,7 +19,7 @@
 
 use std::{
     net::TcpListener,
-    process::ExitCode,
+    process::{Command, ExitCode, Stdio},
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicUsize, Ordering},
@@ -35,6 +38,10 @@ const WAIT_MAX: Duration = Duration::from_millis(100);
 const GROWTH_MAX: f64 = 12.0;
 const TTL: Duration = Duration::from_mins(2);
 const POLL: Duration = Duration::from_millis(5);
+/// Each round has one large run, and three small ones, whose times vary more.
+const ROUNDS: usize = 3;
+/// The first argument of the process of one run. Its pattern and its number of waiters follow.
+const RUN_ARG: &str = "--run";
 const PATTERNS: [&str; 7] = ["backup", "crowd", "farm", "groups", "pool", "chain", "readers"];
 
 /// The requests of one run.
@@ -243,8 +250,27 @@ fn measure(pattern: &str, count: usize) -> [Duration; 3] {
     times
 }
 
+fn measure_in_new_process(pattern: &str, count: usize) -> [Duration; 3] {
+    let mut run = Command::new(std::env::current_exe().expect("this program"));
+    let output = run.args([RUN_ARG, pattern, &count.to_string()]).stderr(Stdio::inherit()).output();
+    serde_json::from_slice(&output.expect("a process").stdout).expect("the times of a run")
+}
+
+/// The median time of the load.
+fn median(runs: &mut [[Duration; 3]]) -> Duration {
+    runs.sort();
+    runs[runs.len() / 2][0]
+}
+
 fn main() -> ExitCode {
-    let args: Vec<_> = std::env::args().skip(1).filter(|arg| !arg.starts_with("--")).collect();
+    let args: Vec<_> = std::env::args().skip(1).collect();
+    if let [first, pattern, count] = &args[..]
+        && first == RUN_ARG
+    {
+        println!("{}", serde_json::json!(measure(pattern, count.parse().expect("a number"))));
+        return ExitCode::SUCCESS;
+    }
+
     let count = args.iter().find_map(|arg| arg.parse().ok()).unwrap_or(30_000);
     let is_named = |pattern: &&str| args.iter().any(|arg| arg == pattern);
     let has_names = PATTERNS.iter().any(is_named);
@@ -256,8 +282,14 @@ fn main() -> ExitCode {
     );
     println!("| --- | --- | --- | --- | --- | --- | --- |");
     for pattern in PATTERNS.into_iter().filter(|pattern| !has_names || is_named(pattern)) {
-        let [small, ..] = measure(pattern, count / 10);
-        let [large, renewal, status] = measure(pattern, count);
+        let (mut small, mut large) = (Vec::new(), Vec::new());
+        for _ in 0..ROUNDS {
+            small.extend([count / 10; 3].map(|count| measure_in_new_process(pattern, count)));
+            large.push(measure_in_new_process(pattern, count));
+        }
+        let [renewal, status] =
+            [1, 2].map(|at| small.iter().chain(&large).map(|times| times[at]).max().unwrap_or_default());
+        let [small, large] = [&mut small, &mut large].map(|runs| median(runs));
 
         let growth = large.div_duration_f64(small);
         let is_reached = growth <= GROWTH_MAX && renewal.max(status) <= WAIT_MAX;

@@ -65,7 +65,9 @@ pub(super) fn cost(request: &Request) -> u32 {
         | Request::NameReport { .. }
         | Request::History { .. } => return LIST_COST,
         Request::Acquire(acquire) => 1 + acquire.names().count() / NAMES_PER_COST,
-        Request::Renew { leases } | Request::ExpireNow { leases } => 1 + leases.len() / RENEWALS_PER_COST,
+        Request::Renew { leases } | Request::ExpireNow { leases } | Request::DecidedWaiters { leases } => {
+            1 + leases.len() / RENEWALS_PER_COST
+        }
         Request::Batch(requests) => requests.len().max(1),
         _ => 1,
     };

@@ -14,7 +14,7 @@
 //! fewer instead (`src/admission/concurrency_limit.rs`).
 //!
 //! An answer is as good as the leader's. The asked agent forwards writes and renewals to the leader. It answers
-//! linearizable reads from its replica after that has caught up. `AwaitGrant` and `Watch` are answered from a replica
+//! linearizable reads from its replica after that has caught up. The status of waiters and `Watch` are answered from a replica
 //! that may be behind, which costs time but no safety: a waiter counts its ttl from before its request or a renewal, and
 //! a watcher names the last index that it knows.
 //!

@@ -62,8 +62,8 @@ use crate::{
 /// | got its turn, but no answer | [`Unknown`](crate::errors::AcquireError::Unknown) |
 /// | has only waited behind other acquires of its own process | [`TimedOut`](crate::errors::AcquireError::TimedOut), or `Unavailable` if an agent has refused this client in the last 30 s |
 ///
-/// One client can have any number of waiters. Up to 768 learn of their grant at once, preferably those at the front of a
-/// queue. The others poll: every second with 1,600 waiters, and every 5 s with 8,000 or more.
+/// One client can have any number of waiters. The oldest 768 learn of their grant at once. The client polls for the
+/// others: every 50 ms with 1,000 waiters, and every half second with 10,000.
 ///
 /// # Open files
 ///

@@ -1,81 +1,103 @@
 //! [`GrantPolls`]: how the waiters of one client learn of their grants, if they are more than a connection has places.
 //!
-//! A request that waits for the grant keeps its place for seconds. So only some waiters send one, and those far back in a queue
-//! leave that to the others. The rest ask without waiting, and pause in between. Renewals keep all of them in their queues.
+//! A request that waits for the grant keeps its place for seconds. So only the oldest waiters send one. A task asks about all others
+//! together, a thousand in each request. Renewals keep all of them in their queues.
 
 use std::{
-    sync::atomic::{AtomicUsize, Ordering},
+    collections::BTreeMap,
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 
-use crate::{runtime, types::limits::REQUESTS_IN_FLIGHT_MAX};
+use super::LeaseContext;
+use crate::{
+    rpc::{Call, QueueStatus},
+    runtime::{self, lock},
+    types::{
+        LeaseId,
+        limits::{PAGE_MAX, REQUESTS_IN_FLIGHT_MAX},
+    },
+};
 
 /// The rest of a connection is for watches and short requests.
 const LONG_POLLS_MAX: usize = REQUESTS_IN_FLIGHT_MAX * 3 / 4;
-/// The pause grows by this for each waiter. So all together ask about 2,000 times in a second, until it reaches the time of a poll.
-const PAUSE_PER_WAITER: Duration = Duration::from_micros(600);
+/// The task pauses this long for each waiter of the client. So its agent looks up 20,000 lease ids in a second at most.
+const PAUSE_PER_WAITER: Duration = Duration::from_micros(50);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// See the module's documentation.
 pub(super) struct GrantPolls {
-    waiters: AtomicUsize,
     long_polls: Semaphore,
+    /// The waiters without a long poll. `None` while no task asks about them.
+    others: Mutex<Option<BTreeMap<LeaseId, oneshot::Sender<QueueStatus>>>>,
 }
-
-/// A waiter counts until this is dropped.
-pub(super) struct Poller<'a>(&'a GrantPolls);
 
 impl Default for GrantPolls {
     fn default() -> Self {
-        Self { waiters: AtomicUsize::new(0), long_polls: Semaphore::new(LONG_POLLS_MAX) }
+        Self { long_polls: Semaphore::new(LONG_POLLS_MAX), others: Mutex::default() }
+    }
+}
+
+impl LeaseContext {
+    /// Waits until a waiter may send requests that wait for its grant. Waiters get that right in the order of their calls.
+    pub(super) async fn wait_for_long_poll(&self) -> Option<SemaphorePermit<'_>> {
+        // An agent's own waiters need no connection.
+        if !self.requester.is_remote() {
+            return None;
+        }
+        self.grant_polls.long_polls.acquire().await.ok()
+    }
+
+    /// Waits until the task finds that a waiter holds or has ended. `None` after most of the time `longest`: then the waiter asks
+    /// by itself, for its position, and because the agent may be too old for the task's request. Cancel-safe.
+    pub(super) async fn wait_for_decision(
+        self: &Arc<Self>,
+        id: LeaseId,
+        longest: Duration,
+    ) -> Option<QueueStatus> {
+        let (sender, receiver) = oneshot::channel();
+        let has_task = {
+            let mut others = lock(&self.grant_polls.others);
+            let has_task = others.is_some();
+            others.get_or_insert_default().insert(id, sender);
+            has_task
+        };
+        if !has_task {
+            self.requester.spawn_abortable(Box::pin(self.clone().ask_about_waiters()));
+        }
+
+        runtime::timeout(runtime::random_between(longest * 3 / 4, longest), receiver).await.ok()?.ok()
+    }
+
+    /// Runs until each waiter has a long poll.
+    async fn ask_about_waiters(self: Arc<Self>) {
+        while let Some(ids) = self.grant_polls.remaining_waiters() {
+            for ids in ids.chunks(PAGE_MAX) {
+                let answer = Call::decided_waiters(ids.to_vec()).send(&*self.requester, TIMEOUT).await;
+
+                let mut others = lock(&self.grant_polls.others);
+                for (id, status) in answer.result.unwrap_or_default() {
+                    if let Some(waiter) = others.as_mut().and_then(|others| others.remove(&id)) {
+                        // This fails if the waiter has gone on by itself.
+                        let _ = waiter.send(status);
+                    }
+                }
+            }
+
+            let waiters = u32::try_from(LONG_POLLS_MAX + ids.len()).unwrap_or(u32::MAX);
+            runtime::sleep(PAUSE_PER_WAITER * waiters).await;
+        }
     }
 }
 
 impl GrantPolls {
-    pub(super) fn add_waiter(&self) -> Poller<'_> {
-        self.waiters.fetch_add(1, Ordering::Relaxed);
-        Poller(self)
-    }
-}
-
-impl Poller<'_> {
-    /// The permit for a request that waits for the grant. Otherwise the pause before one that doesn't, which is at most `longest`.
-    pub(super) fn long_poll(
-        &self,
-        position: u64,
-        longest: Duration,
-    ) -> Result<SemaphorePermit<'_>, Duration> {
-        let waiters = self.0.waiters.load(Ordering::Relaxed);
-        let is_preferred = waiters <= LONG_POLLS_MAX || position <= LONG_POLLS_MAX as u64;
-        is_preferred.then(|| self.0.long_polls.try_acquire().ok()).flatten().ok_or_else(|| {
-            let pause =
-                PAUSE_PER_WAITER.saturating_mul(u32::try_from(waiters).unwrap_or(u32::MAX)).min(longest);
-            runtime::random_between(pause * 3 / 4, pause)
-        })
-    }
-}
-
-impl Drop for Poller<'_> {
-    fn drop(&mut self) {
-        self.0.waiters.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn crowd_leaves_the_long_polls_to_the_front_of_the_queue() {
-        let (polls, longest) = (GrantPolls::default(), Duration::from_secs(5));
-        let first = polls.add_waiter();
-        assert!(first.long_poll(100_000, longest).is_ok());
-        let _crowd: Vec<_> = (0..20_000).map(|_| polls.add_waiter()).collect();
-        assert!((longest / 2..=longest).contains(&first.long_poll(100_000, longest).unwrap_err()));
-        assert_eq!(
-            std::iter::from_fn(|| first.long_poll(1, longest).ok()).collect::<Vec<_>>().len(),
-            LONG_POLLS_MAX
-        );
+    /// The waiters that still rely on the task. If there are none, the task must end.
+    fn remaining_waiters(&self) -> Option<Vec<LeaseId>> {
+        let mut others = lock(&self.others);
+        others.as_mut()?.retain(|_, waiter| !waiter.is_closed());
+        others.take_if(|others| others.is_empty());
+        Some(others.as_ref()?.keys().copied().collect())
     }
 }

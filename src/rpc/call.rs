@@ -126,6 +126,10 @@ impl Call<()> {
         call!(Request::AwaitGrant { lease_id, timeout_ms }, Response::QueueStatus(status) => status)
     }
 
+    pub(crate) fn decided_waiters(leases: Vec<LeaseId>) -> Call<Vec<(LeaseId, QueueStatus)>> {
+        call!(Request::DecidedWaiters { leases }, Response::DecidedWaiters(decided) => decided)
+    }
+
     pub(crate) fn expire_now(leases: Vec<LeaseId>) -> Self {
         Self::without_reply(Request::ExpireNow { leases })
     }
@@ -135,7 +139,7 @@ impl Call<()> {
     }
 
     pub(crate) fn holder(name: Name) -> Call<Option<HolderInfo>> {
-        call!(Request::Holder { name }, Response::Holder(holder) => holder)
+        call!(Request::Holder { name }, Response::Holder(holder) => holder.map(|holder| *holder))
     }
 
     pub(crate) fn name_report(name: Name, with_expiry: bool) -> Call<NameReport> {

@@ -15,7 +15,7 @@ use crate::{
     },
     state_machine::{
         Acquire, Command, DIAGNOSIS_VERSION, FinalState, HolderInfo, LeaseIdState, LeaseTable, NameReport,
-        Outcome, Revocation, SETS_VERSION, TransferTo, WaiterInfo,
+        Outcome, Revocation, SETS_VERSION, SWEEP_VERSION, TransferTo, WaiterInfo,
     },
     transport::Method,
     types::{
@@ -201,6 +201,8 @@ pub(crate) enum Request {
     OlderLeases(OlderLeases),
     /// Asks for a page of the waiters, by name and log index. Linearizable. The fields are those of `Leases`.
     Waiters { prefix: String, after: Option<(Name, u64)>, limit: u32 },
+    /// Asks which of these waiters hold or have ended, as far as the agent's replica knows. It looks at one page of them.
+    DecidedWaiters { leases: Vec<LeaseId> },
 }
 
 /// A [`Request`] in a batch. It is a type of its own, so that a batch can't contain batches.
@@ -280,6 +282,7 @@ impl Request {
             | Self::Renew { .. }
             | Self::Batch(_)
             | Self::AwaitGrant { .. }
+            | Self::DecidedWaiters { .. }
             | Self::Transfer { .. }
             | Self::ExpireNow { .. }
             | Self::Revoke { .. } => Role::Client,
@@ -304,6 +307,7 @@ impl Request {
                 requests.iter().map(BatchedRequest::version_min).max().unwrap_or(OLDEST_FORMAT_VERSION)
             }
             Self::Waiters { .. } => SETS_VERSION,
+            Self::DecidedWaiters { .. } => SWEEP_VERSION,
             _ => OLDEST_FORMAT_VERSION,
         }
     }
@@ -352,6 +356,7 @@ impl Request {
             | Self::StepDown { .. }
             | Self::ReadIndex => true,
             Self::AwaitGrant { .. }
+            | Self::DecidedWaiters { .. }
             | Self::Meet { .. }
             | Self::Init { .. }
             | Self::OlderLeases(_)
@@ -399,7 +404,7 @@ pub(crate) enum Response {
     /// The response to `AwaitGrant`.
     QueueStatus(QueueStatus),
     /// The response to `Holder`.
-    Holder(Option<HolderInfo>),
+    Holder(Option<Box<HolderInfo>>),
     /// The response to `Leases`.
     Leases {
         leases: Vec<(Name, HolderInfo)>,
@@ -445,6 +450,8 @@ pub(crate) enum Response {
         /// Whether there is another page.
         more: bool,
     },
+    /// The response to `DecidedWaiters`.
+    DecidedWaiters(Vec<(LeaseId, QueueStatus)>),
 }
 
 impl Response {
@@ -572,6 +579,14 @@ impl QueueStatus {
             LeaseIdState::Ended(state) => Self::Ended(state),
             LeaseIdState::Unknown => Self::Unknown,
         }
+    }
+
+    /// The status of a lease id that holds or has ended. It counts no position.
+    pub(crate) fn if_decided(table: &LeaseTable, lease_id: &LeaseId) -> Option<Self> {
+        if table.is_waiting(lease_id) {
+            return None;
+        }
+        Some(Self::new(table, lease_id)).filter(|status| *status != Self::Unknown)
     }
 }
 

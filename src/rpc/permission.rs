@@ -85,6 +85,7 @@ impl Request {
             | Self::RenewInTerm { .. }
             | Self::Batch(_)
             | Self::AwaitGrant { .. }
+            | Self::DecidedWaiters { .. }
             | Self::Transfer { .. }
             | Self::ExpireNow { .. }
             | Self::TimeLeft { .. }

@@ -82,6 +82,10 @@ impl LeaseTable {
         self.sets.leases.get(&token.get()).map(|held| &held.set)
     }
 
+    pub(crate) fn is_waiting(&self, id: &LeaseId) -> bool {
+        matches!(self.locations.get(id), Some(LeaseLocation::Waiter(..) | LeaseLocation::SetWaiter(_)))
+    }
+
     /// The waiter with this lease id.
     pub(super) fn waiter(&self, id: &LeaseId) -> Option<&Waiter> {
         match self.locations.get(id)? {

@@ -59,25 +59,23 @@ impl ApplyNotifier {
         within: Duration,
     ) -> QueueStatus {
         let start = clock.now();
-        loop {
+        while let left = within.saturating_sub(clock.now().since(start))
+            && !left.is_zero()
+        {
             // Registered before the status is read, so that no event is missed.
             let (sender, receiver) = oneshot::channel();
             let _registration = self.register(lease_id, sender);
-            let status = QueueStatus::new(replica.read().table(), &lease_id);
-            let left = within.saturating_sub(clock.now().since(start));
-            if matches!(
-                status,
-                QueueStatus::Holding(_) | QueueStatus::HoldingAny { .. } | QueueStatus::Ended(_)
-            ) || left.is_zero()
-            {
+            let decided = QueueStatus::if_decided(replica.read().table(), &lease_id);
+            if let Some(status) = decided {
                 // Dropped before the registration, which then removes the closed sender.
                 drop(receiver);
                 return status;
             }
             if runtime::timeout(left, receiver).await.is_err() {
-                return QueueStatus::new(replica.read().table(), &lease_id);
+                break;
             }
         }
+        QueueStatus::new(replica.read().table(), &lease_id)
     }
 
     fn grant_listeners(&self) -> MutexGuard<'_, GrantListeners> {

@@ -255,10 +255,15 @@ impl ReplicaHandler {
                 let status = self.notifier.await_grant(&self.replica, clock, *lease_id, timeout).await;
                 Response::QueueStatus(status)
             }
+            Request::DecidedWaiters { leases } => {
+                let reading = self.replica.read();
+                let decided = |id: &LeaseId| Some((*id, QueueStatus::if_decided(reading.table(), id)?));
+                Response::DecidedWaiters(leases.iter().take(PAGE_MAX).filter_map(decided).collect())
+            }
             Request::Holder { name } => {
                 self.leader.catch_up(within).await?;
                 let reading = self.replica.read();
-                Response::Holder(reading.table().holder(name).map(|view| view.info()))
+                Response::Holder(reading.table().holder(name).map(|view| Box::new(view.info())))
             }
             Request::NameReport { name, with_expiry } => {
                 self.leader.catch_up(within).await?;

@@ -2,12 +2,14 @@
 
 use std::{pin::pin, time::Duration};
 
+use futures_util::future::maybe_done;
+
 use super::{Acquisition, Attempt, OnWait};
 use crate::{
     error::AcquireError,
-    lease::{cancel_on_drop::CancelOnDrop, renewer::WaiterHandle},
+    lease::{Answer, cancel_on_drop::CancelOnDrop, renewer::WaiterHandle},
     rpc::{Call, QueueStatus},
-    runtime::{self, Either},
+    runtime::{self, Either, Stopwatch},
     types::{LeaseId, Moment, floor_ms},
 };
 
@@ -39,7 +41,7 @@ impl Acquisition {
         // A lease without renewals needs its whole ttl.
         let may_count_from_sent =
             !repeated && self.holder.policy.auto_renew && !runtime::is_ready(short_wait.as_mut());
-        let poller = self.context.requester.is_remote().then(|| self.context.grant_polls.add_waiter());
+        let mut long_poll = pin!(maybe_done(self.context.wait_for_long_poll()));
         loop {
             if self.has_other_cluster(&cancel) {
                 return Ok(Attempt::Retry);
@@ -49,21 +51,7 @@ impl Acquisition {
                 Ok(poll) => poll,
                 Err(timed_out) => return Err(self.leave_queue(cancel, waiter, timed_out).await),
             };
-            let long_poll = poller.as_ref().map(|poller| poller.long_poll(queue.position, poll));
-            let pause = long_poll.as_ref().and_then(|long_poll| long_poll.as_ref().err().copied());
-            let timeout_ms = if pause.is_some() { 0 } else { floor_ms(poll).max(1) };
-            let call = Call::await_grant(id, timeout_ms);
-            let answer = async {
-                if let Some(pause) = pause {
-                    runtime::sleep(pause).await;
-                }
-                let timeout = poll - pause.unwrap_or_default() + RESPONSE_TIMEOUT;
-                call.send(
-                    &*self.context.requester,
-                    self.left_of(self.limit.wait).map_or(timeout, |left| left.min(timeout)),
-                )
-                .await
-            };
+            let answer = self.ask_for_grant(id, long_poll.as_mut(), poll);
             let answer = match runtime::select2(answer, waiter.lost()).await {
                 Either::First(answer) => answer,
                 Either::Second(()) => return Ok(Attempt::Retry),
@@ -86,6 +74,31 @@ impl Acquisition {
             let counts_from_sent = may_count_from_sent && !runtime::is_ready(short_wait);
             return self.accept_grant(grant, counts_from_sent.then_some(sent), cancel, Some(waiter)).await;
         }
+    }
+
+    /// Asks for the status of a waiter. The answer comes with the grant, or after the time `poll` at the latest. `long_poll` resolves
+    /// when the waiter may send a request that waits.
+    async fn ask_for_grant(
+        &self,
+        id: LeaseId,
+        long_poll: impl Future,
+        poll: Duration,
+    ) -> Answer<QueueStatus> {
+        let began = Stopwatch::start();
+        let may_wait = match runtime::select2(long_poll, self.context.wait_for_decision(id, poll)).await {
+            Either::First(_) => true,
+            Either::Second(None) => false,
+            Either::Second(Some(status)) => return Answer::new(Ok(status), false),
+        };
+
+        let poll = poll.saturating_sub(began.elapsed());
+        let call = Call::await_grant(id, if may_wait { floor_ms(poll).max(1) } else { 0 });
+        let timeout = poll + RESPONSE_TIMEOUT;
+        call.send(
+            &*self.context.requester,
+            self.left_of(self.limit.wait).map_or(timeout, |left| left.min(timeout)),
+        )
+        .await
     }
 
     /// [Confirms](Self::confirm) a grant while the renewals of its waiter go on. The grant has given the waiter no new time, so the

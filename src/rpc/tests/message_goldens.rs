@@ -284,6 +284,7 @@ fn encoding_of_requests_matches_golden_files() {
             is_forwarded: true,
         }),
         Request::Waiters { prefix: "orders".to_owned(), after: Some((name(), LARGE)), limit: 1 << 17 },
+        Request::DecidedWaiters { leases: vec![id(0x11)] },
     ];
     let goldens = check_all("request", all, |request| match request {
         Request::Acquire(_) => "acquire",
@@ -317,6 +318,7 @@ fn encoding_of_requests_matches_golden_files() {
         Request::Meet { .. } => "meet",
         Request::Init { .. } => "init",
         Request::Waiters { .. } => "waiters",
+        Request::DecidedWaiters { .. } => "decided_waiters",
         Request::OlderLeases(_) => "older_leases",
     });
     golden::check_all_variants::<Request>(&goldens);
@@ -337,7 +339,7 @@ fn encoding_of_responses_matches_golden_files() {
         Response::Outcome(Outcome::Granted { token: token() }),
         Response::Renewed(vec![RenewResult::Extended, RenewResult::Rejected(RenewRejection::Unknown)]),
         Response::QueueStatus(QueueStatus::Waiting { position: LARGE }),
-        Response::Holder(Some(holder_info())),
+        Response::Holder(Some(Box::new(holder_info()))),
         Response::Leases { leases: vec![(name(), holder_info())], more: true },
         Response::Status(Box::new(status_golden::report())),
         Response::Index(LARGE),
@@ -390,6 +392,7 @@ fn encoding_of_responses_matches_golden_files() {
         })),
         Response::Init(crate::rpc::InitReply::Exists(crate::types::ClusterId::from_bits(7))),
         Response::Waiters { waiters: vec![(name(), set_waiter())], more: true },
+        Response::DecidedWaiters(vec![(id(0x11), QueueStatus::Holding(token()))]),
     ];
     let goldens = check_all("response", all, |response| match response {
         Response::Outcome(_) => "outcome",
@@ -398,6 +401,7 @@ fn encoding_of_responses_matches_golden_files() {
         Response::Holder(_) => "holder",
         Response::Leases { .. } => "leases",
         Response::Waiters { .. } => "waiters",
+        Response::DecidedWaiters(_) => "decided_waiters",
         Response::Status(_) => "status",
         Response::Index(_) => "index",
         Response::Failed(_) => "failed",

@@ -75,6 +75,28 @@ async fn close_cancels_thousands_of_waiting_sets_over_slow_links() {
     cluster.stop_all().await;
 }
 
+/// A waiter's own poll would come after 3.75 s at the earliest.
+#[tokio::test]
+async fn waiter_behind_all_long_polls_of_its_client_learns_of_its_grant_soon() {
+    simulate_time();
+    let mut cluster = start_cluster().await;
+    let (leader, client) = (&cluster.agents[cluster.leader().await], cluster.connect("client").await);
+    let (_popular, rare) = (leader.acquire("popular").await.unwrap(), leader.acquire("rare").await.unwrap());
+    let waiters = || leader.status().waiters as usize;
+    let mut crowd = Box::pin(join_all((0..REQUESTS).map(|_| client.acquire("popular"))));
+    select(&mut crowd, Box::pin(wait_until("all to wait", || waiters() == REQUESTS))).await;
+    let mut last = Box::pin(client.acquire("rare"));
+    select(&mut last, Box::pin(wait_until("the last one to wait", || waiters() > REQUESTS))).await;
+    select(&mut last, Box::pin(tokio::time::sleep(Duration::from_millis(500)))).await;
+
+    rare.release().await.unwrap();
+    let lease = tokio::time::timeout(Duration::from_millis(300), last).await.unwrap().unwrap();
+    assert_eq!((lease.check(), waiters()), (Ok(()), REQUESTS));
+
+    drop(crowd);
+    cluster.stop_all().await;
+}
+
 /// The futures are polled once and then kept.
 #[tokio::test]
 async fn acquires_that_are_no_longer_polled_block_no_other_requests() {

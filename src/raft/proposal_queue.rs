@@ -159,7 +159,8 @@ fn size_of_request(table: &LeaseTable, request: &[Part]) -> usize {
 
 /// The log entry with these parts, of which there is at least one. It has the slot until it is applied or rejected.
 fn entry_of(parts: Vec<Part>, slot: Option<OwnedSemaphorePermit>) -> (Proposal, Responder<WriteResult>) {
-    let (mut commands, mut senders) = (Vec::new(), Vec::new());
+    let mut commands = Vec::with_capacity(parts.iter().map(|part| part.commands.len()).sum());
+    let mut senders = Vec::with_capacity(parts.len());
     for mut part in parts {
         senders.push((part.outcomes, part.commands.len()));
         commands.append(&mut part.commands);

@@ -87,17 +87,18 @@ impl Holders {
     }
 
     pub(super) fn remove(&mut self, token: Token) -> Option<LeaseRecord> {
-        self.get(token)?;
-        let (rest, lease) = match std::mem::take(self) {
-            Self::None => return None,
-            Self::One(lease) => (Self::None, Some(lease)),
+        match std::mem::take(self) {
+            Self::One(lease) if lease.token == token => Some(lease),
             Self::Many(mut leases) => {
                 let lease = leases.remove(&token);
                 let last = if leases.len() == 1 { leases.pop_first() } else { None };
-                (last.map_or(Self::Many(leases), |(_, last)| Self::One(last)), lease)
+                *self = last.map_or(Self::Many(leases), |(_, last)| Self::One(last));
+                lease
             }
-        };
-        *self = rest;
-        lease
+            others => {
+                *self = others;
+                None
+            }
+        }
     }
 }

@@ -150,8 +150,8 @@ impl TextPlace {
     /// Empty if the text is not in the first 64 KiB of the record.
     pub(crate) fn find(text: &str, record: &[u8]) -> Self {
         let text = text.as_bytes();
-        let is_text = |part: &[u8]| part.first() == text.first() && part == text;
-        let start = record.windows(text.len().max(1)).position(is_text);
+        let first = text.first().copied().unwrap_or_default();
+        let start = (0..record.len()).find(|at| record[*at] == first && record[*at..].starts_with(text));
         let place = || Some(Self { start: start?.try_into().ok()?, len: text.len().try_into().ok()? });
         place().unwrap_or_default()
     }

@@ -3,7 +3,7 @@
 //! When they are too large, each name keeps only its latest events, so that no name has a hole in its history. Tasks with a name
 //! each would still displace everything else within a minute. So the names with a lost lease go last ([`Rank`]).
 
-use super::history_gaps::{HistoryGaps, NAME_GROUPS, group_of};
+use super::history_gaps::{HistoryGaps, NAME_GROUPS, group_of, hash_of};
 use crate::{
     codec,
     rpc::{PastEvent, PastEventKind},
@@ -127,8 +127,8 @@ impl EncodedEvents {
         if self.size <= HISTORY_BYTES_MAX {
             return false;
         }
-        let groups = Vec::from_iter(self.iter().map(|event| group_of(event.name)));
-        let ranks = self.ranks(&groups);
+        let hashes = Vec::from_iter(self.iter().map(|event| hash_of(event.name)));
+        let ranks = self.ranks(&hashes);
 
         // Losses get at most half of the room, so that old ones never hide what happens now.
         let (mut is_kept, mut size) = (vec![false; self.len()], 0);
@@ -150,13 +150,13 @@ impl EncodedEvents {
             }
         }
 
-        for ((summary, group), _) in
-            self.events.headers().zip(groups).zip(&is_kept).filter(|(_, is_kept)| !**is_kept)
+        for ((summary, hash), _) in
+            self.events.headers().zip(hashes).zip(&is_kept).filter(|(_, is_kept)| !**is_kept)
         {
             if summary.is_subtree {
                 gaps.add_for_all(summary.unix_ms);
             } else {
-                gaps.add(group, summary.unix_ms);
+                gaps.add(group_of(hash), summary.unix_ms);
             }
         }
         self.events.retain(|position| is_kept[position]);
@@ -164,39 +164,39 @@ impl EncodedEvents {
         true
     }
 
-    /// The rank of each event. `groups` has the group of each.
+    /// The rank of each event. Names are known by their hashes, which are quicker to compare. Two names with one hash share their room.
     #[expect(clippy::disallowed_types, reason = "nothing depends on the order of the names")]
-    fn ranks(&self, groups: &[u16]) -> Vec<Rank> {
+    fn ranks(&self, hashes: &[u32]) -> Vec<Rank> {
+        let is_loss = |summary: &EventSummary| summary.class == EventClass::Loss;
+        let group = |hash: u32| usize::from(group_of(hash));
+
         // Names are counted one by one only in the groups with many events or a loss. A count for each would take much memory.
         let mut counts = vec![0_usize; NAME_GROUPS.into()];
         let mut has_loss = vec![false; NAME_GROUPS.into()];
-        for (summary, group) in self.events.headers().zip(groups) {
-            let group = usize::from(*group);
-            counts[group] += 1;
-            has_loss[group] |= summary.class == EventClass::Loss;
+        for (summary, &hash) in self.events.headers().zip(hashes) {
+            counts[group(hash)] += 1;
+            has_loss[group(hash)] |= is_loss(summary);
         }
-        let is_counted = |group: usize| counts[group] > HISTORY_EVENTS_PER_NAME || has_loss[group];
-        let event_if = |position: usize, is_wanted: &dyn Fn(usize) -> bool| {
-            if is_wanted(groups[position].into()) { self.get(position) } else { None }
-        };
 
         // From the latest event back: the number of events of each name so far, and the rank that its losses give it.
-        let mut names = std::collections::HashMap::<&[u8], (usize, Rank)>::new();
+        let mut names = std::collections::HashMap::<u32, (usize, Rank)>::new();
         let mut ranks = vec![Rank::Routine; self.len()];
-        for position in (0..self.len()).rev() {
-            let Some(event) = event_if(position, &is_counted) else { continue };
-            let (count, rank) = names.entry(event.name).or_insert((0, Rank::Routine));
+        for ((summary, &hash), rank) in self.events.headers().zip(hashes).zip(&mut ranks).rev() {
+            if counts[group(hash)] <= HISTORY_EVENTS_PER_NAME && !has_loss[group(hash)] {
+                continue;
+            }
+            let (count, rank_of_name) = names.entry(hash).or_insert((0, Rank::Routine));
             *count += 1;
             if *count > HISTORY_EVENTS_PER_NAME {
-                ranks[position] = Rank::Surplus;
-            } else if event.summary.class == EventClass::Loss {
-                *rank = if *count == 1 { Rank::LossAtEnd } else { Rank::LossInUse };
+                *rank = Rank::Surplus;
+            } else if is_loss(summary) {
+                *rank_of_name = if *count == 1 { Rank::LossAtEnd } else { Rank::LossInUse };
             }
         }
 
-        for (position, rank) in ranks.iter_mut().enumerate().filter(|(_, rank)| **rank != Rank::Surplus) {
-            if let Some(event) = event_if(position, &|group| has_loss[group]) {
-                *rank = names[event.name].1;
+        for (hash, rank) in hashes.iter().zip(&mut ranks) {
+            if *rank != Rank::Surplus && has_loss[group(*hash)] {
+                *rank = names[hash].1;
             }
         }
         ranks

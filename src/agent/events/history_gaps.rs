@@ -22,9 +22,13 @@ pub(super) struct HistoryGaps {
     of_groups: Vec<i64>,
 }
 
-/// The group that a name belongs to.
-pub(super) fn group_of(name: &[u8]) -> u16 {
-    crc32fast::hash(name) as u16 % NAME_GROUPS
+pub(super) fn hash_of(name: &[u8]) -> u32 {
+    crc32fast::hash(name)
+}
+
+/// The group of the name with this hash.
+pub(super) fn group_of(hash: u32) -> u16 {
+    hash as u16 % NAME_GROUPS
 }
 
 impl HistoryGaps {
@@ -43,7 +47,9 @@ impl HistoryGaps {
     /// Whether an event for this filter may be missing since this time.
     pub(super) fn has_gap(&self, filter: &Filter, since_unix_ms: i64) -> bool {
         let of_names = match filter {
-            Filter::Name(name) => self.of_groups.get(usize::from(group_of(name.as_str().as_bytes()))),
+            Filter::Name(name) => {
+                self.of_groups.get(usize::from(group_of(hash_of(name.as_str().as_bytes()))))
+            }
             Filter::Prefix(_) => self.of_groups.iter().max(),
         };
         let latest = self.of_all.max(of_names.copied().unwrap_or(0));
@@ -77,7 +83,7 @@ mod tests {
         let mut gaps = HistoryGaps::default();
         gaps.add_for_all(0x0102);
         assert_eq!(gaps.encode(), b"\xff\xff\xff\xffgaps\x02\x01\0\0\0\0\0\0");
-        assert_eq!(group_of(b"123456789"), 0x926);
+        assert_eq!(group_of(hash_of(b"123456789")), 0x926);
 
         gaps.add(7, 5);
         let record = gaps.encode();

@@ -243,7 +243,7 @@ async fn survey_in(path: PathBuf) -> Result<Survey, RecoverError> {
     run_blocking(&path.clone(), move || survey_blocking(&path)).await
 }
 
-pub(crate) fn survey_blocking(path: &Path) -> Result<Survey, RecoverError> {
+fn survey_blocking(path: &Path) -> Result<Survey, RecoverError> {
     let StoppedAgent { identity, cluster, last_token, member, .. } = open_stopped(path)?;
     let counts = member.table.counts();
     let status = |(node, Seat { member, is_voter: voter }): (NodeId, Seat)| MemberStatus {

@@ -32,8 +32,8 @@
 //! | none | none: the connection fails unless `LEASEHOLD_LOCAL_DIR` or [`Local::directory`] names one |
 //!
 //! On Linux without that file, each host name has its own cluster. A Mac keeps one cluster when its host name changes: the link
-//! `machine-UUID` leads to its directory. If releases up to 0.1.4 have left several directories, it continues the one with the
-//! largest tokens, as soon as no other is in use. In a home on the network, it continues only the directory of its present host name.
+//! `machine-UUID` leads to its directory. If releases up to 0.1.4 have left several directories, the connection fails and
+//! names them. In a home on the network, it continues only the directory of its present host name.
 //!
 //! The home directory comes from the user database. `HOME`, `TMPDIR` and `XDG_*` don't count, so cron, a login shell and an MCP
 //! client find the same cluster. A container or a sandbox that hides the directory, as systemd's `ProtectHome` does,

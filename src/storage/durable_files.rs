@@ -134,7 +134,7 @@ pub(super) fn exists(path: &Path) -> Result<bool, StorageError> {
 
 /// As [`try_lock`], but waits for another process or handle for up to so many milliseconds.
 #[expect(clippy::disallowed_methods, reason = "runs on a real thread: nothing simulated waits here")]
-pub(crate) fn lock_within(file: &File, milliseconds: u32) -> io::Result<bool> {
+pub(super) fn lock_within(file: &File, milliseconds: u32) -> io::Result<bool> {
     for _ in 0..milliseconds {
         if try_lock(file)? {
             return Ok(true);

@@ -96,7 +96,7 @@ pub(crate) use self::{
     stored_snapshot::StoredSnapshot,
 };
 #[cfg(all(feature = "tls", any(target_os = "linux", target_vendor = "apple")))]
-pub(crate) use self::{boot_id::parse_uuid, durable_files::lock_within, sled_store::restore_log_settings};
+pub(crate) use self::{boot_id::parse_uuid, sled_store::restore_log_settings};
 #[cfg(any(test, feature = "test-support"))]
 pub(crate) use self::{log_files::LogSettings, memory_journal::MemoryJournal};
 

@@ -37,9 +37,9 @@ use crate::{
 
 /// Where release 0.1.8 had the directory of a user without a home directory.
 const WITHOUT_HOME: &str = "/var/tmp";
-pub(super) const DATA: &str = "data";
+const DATA: &str = "data";
 const ENDPOINT: &str = "endpoint";
-pub(super) const SERVER_LOCK: &str = "server.lock";
+const SERVER_LOCK: &str = "server.lock";
 const WAITING_LOCK: &str = "waiting.lock";
 /// No more than this is read of a file.
 const READ_BYTES_MAX: u64 = 4_096;

@@ -1,5 +1,5 @@
 use super::*;
-use crate::{Client, local::Local};
+use crate::local::Local;
 
 struct Home {
     dir: tempfile::TempDir,
@@ -24,12 +24,8 @@ impl Home {
     }
 
     /// With the entry of a host name, this is what an older release does.
-    async fn connect(&self, entry: &str) -> Client {
-        Local::new().directory(self.dir.path().join(entry)).connect("test").await.unwrap()
-    }
-
     async fn next_token(&self, entry: &str) -> u64 {
-        let client = self.connect(entry).await;
+        let client = Local::new().directory(self.dir.path().join(entry)).connect("test").await.unwrap();
         let token = client.acquire("a").await.unwrap().token();
         client.close().await;
         token.get()
@@ -42,64 +38,43 @@ fn after(token: u64) -> u64 {
 }
 
 #[tokio::test]
-async fn old_and_new_releases_have_one_cluster_under_all_host_names() {
+async fn machine_has_one_cluster_under_all_host_names() {
     for home in [Home::on_local_disk(), Home::on_network()] {
         let chosen = home.choose("A", "host-home");
         let first = home.next_token(&chosen).await;
         assert_eq!(home.choose("A", "host-office"), chosen);
-        assert_eq!(home.next_token("host-office").await, after(first));
-        assert_eq!(home.choose("A", "host-home"), chosen);
-        assert_eq!(home.next_token("host-home").await, after(after(first)));
+
+        let without_id = home.under("host-home").choose(None).unwrap();
+        assert_eq!(home.next_token(&without_id).await, after(first));
     }
 }
 
 #[tokio::test]
-async fn directory_with_the_largest_tokens_is_continued() {
+async fn several_directories_are_refused_until_only_one_is_left() {
     let home = Home::on_local_disk();
     home.next_token("host-a").await;
-    home.next_token("host-c").await;
     let largest = home.next_token("host-b").await;
-    fs::create_dir(home.dir.path().join("host-empty")).unwrap();
 
+    let refusal = home.under("host-a").choose(Some("A")).unwrap_err().to_string();
+    assert!(refusal.contains("host-a, host-b"), "{refusal}");
+
+    fs::rename(home.dir.path().join("host-a"), home.dir.path().join("unused")).unwrap();
     std::thread::scope(|scope| {
         for _ in 0..4 {
-            scope.spawn(|| assert_eq!(home.choose("A", "host-a"), "host-b"));
+            scope.spawn(|| assert_eq!(home.choose("A", "host-c"), "host-b"));
         }
     });
-    assert_eq!(home.next_token("host-a").await, after(largest));
-    assert_eq!(home.under("host-a").names("before-host-a").unwrap().len(), 1);
-    assert!(is_folder(&home.dir.path().join("host-c")));
-
-    // The old tokens don't come back after a deletion.
-    fs::remove_dir_all(home.dir.path().join("host-b")).unwrap();
-    assert!(home.next_token(&home.choose("A", "host-c")).await > after(largest));
+    assert_eq!(home.next_token("host-b").await, after(largest));
 }
 
-#[tokio::test]
-async fn directory_in_use_wins_over_larger_tokens_only_until_it_is_idle() {
+#[test]
+fn record_counts_beside_other_directories() {
     let home = Home::on_local_disk();
-    let running = home.connect("host-a").await;
-    home.next_token("host-b").await;
-    assert_eq!(home.choose("A", "host-c"), "host-a");
-    assert_eq!(home.under("host-c").link_target("host-c").unwrap(), "host-a");
-    assert_eq!(home.choose("A", "host-b"), "host-a");
-    running.close().await;
-    assert_eq!(home.choose("A", "host-c"), "host-b");
-
-    // An older release starts it again.
-    let running = home.connect("host-a").await;
-    assert_eq!(home.choose("A", "host-a"), "host-a");
-    running.close().await;
-    assert_eq!(home.choose("A", "host-c"), "host-b");
-}
-
-#[tokio::test]
-async fn cluster_that_began_during_a_rollback_is_continued() {
-    let home = Home::on_local_disk();
-    home.next_token(&home.choose("A", "host-home")).await;
-    let larger = home.next_token("host-hotel").await;
-    assert_eq!(home.choose("A", "host-hotel"), "host-hotel");
-    assert_eq!(home.next_token("host-home").await, after(larger));
+    for name in ["host-a", "host-b", "host-c"] {
+        fs::create_dir(home.dir.path().join(name)).unwrap();
+    }
+    symlink("host-b", home.dir.path().join("machine-A")).unwrap();
+    assert_eq!(home.choose("A", "host-a"), "host-b");
 }
 
 #[test]
@@ -116,7 +91,7 @@ fn machines_that_swap_their_host_names_keep_their_directories() {
         assert!(is_folder(&home.dir.path().join("host-a")));
 
         fs::remove_dir(home.dir.path().join("host-a")).unwrap();
-        home.choose("B", "host-a");
+        home.choose("D", "host-a");
         assert!(!home.dir.path().join("host-a").is_symlink());
     }
 }

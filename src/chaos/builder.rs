@@ -234,13 +234,14 @@ impl SimBuilder {
     }
 
     /// Injects a bug into the agents, to test that the checkers find it.
+    #[doc(hidden)]
     pub fn inject_bug(mut self, bug: InjectedBug) -> Self {
         self.bug = Some(bug);
         self
     }
 
     /// Sets the workload: a script as for [`run`](Self::run). It must end soon after the faults and the calm time
-    /// ([`Sim::finished`]). [`workload::leases`](super::workload::leases) uses every operation on leases.
+    /// ([`Sim::finished`]).
     ///
     /// The run is [checked](CheckedRun::check).
     pub fn workload<F, Fut>(mut self, script: F) -> CheckedRun<F, Fut::Output>

@@ -41,7 +41,7 @@ type Check<T> = Box<dyn Fn(&Report<T>) -> Result<(), String>>;
 
 /// A run with a nemesis and checkers. Made by [`SimBuilder::workload`].
 ///
-/// The [checkers](check) of all rules always run.
+/// The checkers of all rules always run.
 #[must_use = "nothing runs until run() is called"]
 pub struct CheckedRun<F, T> {
     builder: SimBuilder,
@@ -195,8 +195,10 @@ pub struct Summary {
     /// For each kind of fault, how often it was injected.
     pub faults: BTreeMap<&'static str, u64>,
     /// How often each failpoint was reached.
+    #[doc(hidden)]
     pub failpoints_reached: BTreeMap<Failpoint, u64>,
     /// How often a fault happened at each failpoint.
+    #[doc(hidden)]
     pub failpoint_hits: BTreeMap<Failpoint, u64>,
 }
 
@@ -269,6 +271,7 @@ pub fn run_seeds<T>(
 
 impl Summary {
     /// Adds a run.
+    #[doc(hidden)]
     pub fn add(&mut self, history: &History, simulated: Duration) {
         self.seeds += 1;
         self.simulated += simulated;

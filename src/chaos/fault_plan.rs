@@ -157,6 +157,7 @@ impl FaultPlan {
     /// Sim::builder().seed(7).faults(FaultPlan::lasting()).workload(workload::lasting).run().unwrap();
     /// ```
     #[must_use]
+    #[doc(hidden)]
     pub fn lasting() -> Self {
         Self { source: Source::Lasting, only: None }
     }
@@ -164,6 +165,7 @@ impl FaultPlan {
     /// [Lasting](Self::lasting) faults for [`workload::overload`](super::workload::overload): slow processors, and in some seeds
     /// slow disks or the leader's death. The agents work on the fewest acquires at a time that their quotas can set.
     #[must_use]
+    #[doc(hidden)]
     pub fn overload() -> Self {
         Self { source: Source::Overload, only: None }
     }

@@ -68,6 +68,7 @@ pub enum Fault {
     /// The agent's disk has a fault.
     Disk(Target, DiskFault),
     /// Agents crash, lose their power or are delayed at failpoints. Crashed agents are restarted a little later.
+    #[doc(hidden)]
     Failpoints(FailpointRule),
     /// The spare agent is started for the first time, and joins; as a learner, if true. Not undone at the end.
     Join(usize, bool),

@@ -172,15 +172,18 @@
 //! | `failure/` | the report of a failed run, and the further runs that explain it |
 //! | `unsimulated/`, `panics.rs` | finds what a workload uses outside of the simulation; the locations of panics |
 //! | `trace.rs`, `timeline.rs` | every event of a run and their hash; the run drawn as an HTML page |
-//! | `proxy.rs`, `apply_log.rs` | for real agents: faults on TCP connections; a record for the checkers |
+//! | `tests/` | for our tests of real agents: faults on TCP connections; a record for the checkers |
 //!
 //! Two runs of one program with the same seed, settings and script have the same [`Trace::hash`], in any process, with
 //! or without a `tracing` subscriber, inside and outside of a tokio runtime. Another build of the program can have
 //! other runs.
 
 mod aim;
+#[cfg(feature = "test-support")]
+#[path = "tests/apply_log.rs"]
 mod apply_log;
 mod builder;
+#[doc(hidden)]
 pub mod check;
 mod checked_run;
 mod churn;
@@ -190,10 +193,13 @@ pub(crate) mod executor;
 mod failure;
 mod fault_plan;
 mod faults;
+#[doc(hidden)]
 pub mod history;
 mod lasting;
 mod nemesis;
 mod panics;
+#[cfg(feature = "test-support")]
+#[path = "tests/proxy.rs"]
 mod proxy;
 mod recorder;
 mod shrink;
@@ -202,26 +208,36 @@ mod swarm;
 mod timeline;
 mod trace;
 mod unsimulated;
+#[doc(hidden)]
 pub mod workload;
 
+#[cfg(feature = "test-support")]
+#[doc(hidden)]
 pub use self::{
     apply_log::ApplyLog,
+    proxy::{FaultProxy, ProxyRule},
+};
+pub use self::{
     builder::SimBuilder,
     check::Violation,
-    checked_run::{CheckedRun, Seeds, Summary, run_seeds},
-    environment::{
-        CopyMethod, DiskFault, DiskLatency, DnsConditions, FailpointEffect, FailpointRule, LinkConditions,
-        NemesisOp,
-    },
+    checked_run::{CheckedRun, Summary, run_seeds},
+    environment::{CopyMethod, DiskFault, DiskLatency, DnsConditions, LinkConditions, NemesisOp},
     failure::Failure,
     fault_plan::FaultPlan,
     faults::{Fault, SPARE_AGENTS, ScheduledFault, Target},
-    history::History,
-    lasting::LastingFaults,
-    proxy::{FaultProxy, ProxyRule},
-    shrink::shrink,
     sim::{ClientTask, ClientTaskEnded, Remote, RemoteError, Report, Sim, SimError, SimErrorKind, note},
-    timeline::timeline,
     trace::{DropCause, MessageKind, TRACE_EVENTS_MAX, Trace, TraceEvent},
 };
-pub use crate::runtime::{failpoint::Failpoint, injected_bug::InjectedBug};
+// These test leasehold itself. Every run uses them inside, or `leasehold chaos` does, so the package must have them.
+#[doc(hidden)]
+pub use {
+    self::{
+        checked_run::Seeds,
+        environment::{FailpointEffect, FailpointRule},
+        history::History,
+        lasting::LastingFaults,
+        shrink::shrink,
+        timeline::timeline,
+    },
+    crate::runtime::{failpoint::Failpoint, injected_bug::InjectedBug},
+};

@@ -472,6 +472,7 @@ impl LeaseOptions {
     }
 
     /// Adds everything in the table of a snapshot.
+    #[cfg(feature = "test-support")]
     pub(super) fn add_all(&mut self, table: &LeaseTable) {
         table.expiry_targets().for_each(|(id, _)| self.add(id, table));
     }

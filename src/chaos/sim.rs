@@ -176,6 +176,7 @@ pub struct Report<T> {
     /// All events. Every run with this seed has the same hash.
     pub trace: Trace,
     /// The history for the checkers.
+    #[doc(hidden)]
     pub history: Box<History>,
     /// The simulated time that the run took.
     pub simulated: Duration,
@@ -194,6 +195,7 @@ pub struct SimError {
     /// All events up to the failure.
     pub trace: Trace,
     /// The history for the checkers, up to then.
+    #[doc(hidden)]
     pub history: Box<History>,
 }
 
@@ -361,6 +363,7 @@ impl Sim {
     /// Records for the checkers that a client on this agent got a lease. The recorder observes from now on whether the
     /// client still holds it. Returns a number for [`record_loss`](Self::record_loss) and
     /// [`record_release`](Self::record_release). A lease on a set counts for every name that it covers.
+    #[doc(hidden)]
     pub fn record_tenure(&self, agent: usize, lease: &Arc<Lease>, mode: Mode) -> usize {
         self.trace_note(format!("agent {agent} has {} with {}", lease.name(), lease.token()));
         self.recorder().record_tenure(
@@ -379,11 +382,13 @@ impl Sim {
     }
 
     /// Records that the holder got this reason for the loss of its lease.
+    #[doc(hidden)]
     pub fn record_loss(&self, tenure: usize, reason: crate::expiry::holder::LossReason) {
         self.recorder().record_loss(tenure, reason);
     }
 
     /// Records that the holder is about to release the lease, to transfer it, or to drop it.
+    #[doc(hidden)]
     pub fn record_release(&self, tenure: usize) {
         self.recorder().record_release(tenure);
     }

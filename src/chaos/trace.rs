@@ -157,6 +157,7 @@ pub enum TraceEvent {
         String,
     ),
     /// A fault happened to an agent at a failpoint.
+    #[doc(hidden)]
     Failpoint {
         /// The agent.
         agent: usize,

@@ -363,7 +363,7 @@ pub(super) fn check_hello(
 }
 
 /// The agent's name in a hello. `None` if the message is still incomplete. For a proxy between two agents.
-#[cfg(feature = "chaos")]
+#[cfg(all(feature = "chaos", feature = "test-support"))]
 pub(crate) fn agent_in_hello(message: &[u8]) -> Result<Option<AgentName>, MalformedHandshake> {
     if message.len() < HEADER_BYTES {
         return Ok(None);

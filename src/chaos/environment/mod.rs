@@ -33,7 +33,7 @@ pub(crate) use self::{
     cluster::{ClusterConfig, SimCluster, machine},
     failpoints::Failpoints,
     middleboxes::BALANCER,
-    network::{Undelivered, lock},
+    network::Undelivered,
 };
 pub use self::{
     disk::{CopyMethod, DiskFault, DiskLatency},

@@ -100,8 +100,10 @@ pub enum NemesisOp {
         fault: DiskFault,
     },
     /// Replaces the rule for faults at [failpoints](crate::chaos::Failpoint).
+    #[doc(hidden)]
     ArmFailpoints(FailpointRule),
     /// Ends faults at failpoints.
+    #[doc(hidden)]
     DisarmFailpoints,
     /// Ends the agent's process, and empties its disk: the next agent on this machine is a new member.
     Wipe {

@@ -55,6 +55,7 @@ pub struct Failure {
     /// The violations, sorted by time. At least one.
     pub violations: Vec<Violation>,
     /// The history of the run.
+    #[doc(hidden)]
     pub history: Box<History>,
     /// The trace of the run.
     pub trace: Trace,

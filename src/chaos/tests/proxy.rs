@@ -40,15 +40,12 @@ use tokio::{
     },
 };
 
-use super::{
-    environment::lock,
-    executor::{Probability, Rng, RngStream},
-};
+use super::executor::{Probability, Rng, RngStream};
 use crate::{
     runtime::{
         self, Tasks,
         clock::{Clock as _, SystemClock},
-        watch,
+        lock, watch,
     },
     transport::handshake::agent_in_hello,
     types::Moment,

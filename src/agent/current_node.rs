@@ -20,7 +20,7 @@ use crate::{
     config::Timing,
     error::StartError,
     lease::{Answer, Requester, UsualAnswers},
-    rpc::{Detail, Request, RequestError, StatusReport},
+    rpc::{Cause, Request, RequestError, StatusReport},
     runtime::{self, BoxFuture, Tasks, clock::Clock, lock, watch},
     types::{AgentName, ClusterId, NodeId},
 };
@@ -166,7 +166,9 @@ impl CurrentNode {
             }
             Err(runtime::TimedOut) => {
                 let wait = self.start().progress.description();
-                Err(RequestError::Unavailable(Detail::still_starting(wait)))
+                Err(RequestError::Unavailable(
+                    Cause::Starting.with(format_args!("this agent is still starting: {wait}")),
+                ))
             }
         }
     }

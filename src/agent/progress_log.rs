@@ -86,7 +86,7 @@ impl Advice {
         let mut by_reason: BTreeMap<String, Vec<&str>> = BTreeMap::new();
         let mut particular = None;
         for (agent, Diagnostic { summary, remedy, .. }) in &self.hosts {
-            by_reason.entry(summary.to_string()).or_default().push(agent);
+            by_reason.entry(summary.clone()).or_default().push(agent);
             // mDNS also finds nobody if the missing agents don't run.
             particular =
                 particular.or(remedy.as_ref().filter(|_| self.kind != WaitKind::Unusual || agent != THE_LAN));
@@ -188,7 +188,7 @@ impl ProgressLog {
             WaitKind::Timed => true,
         };
 
-        let remedy = described.remedy.as_ref().map(ToString::to_string);
+        let remedy = described.remedy.clone();
         let line = Some((wait.hosts.keys().cloned().collect(), remedy, is_healthy));
         let interval = if progress.logged == line { WAIT_REPEAT_INTERVAL } else { QUIET_TIME };
         let is_brief = progress.note_brief_wait(wait, now);
@@ -220,10 +220,10 @@ impl ProgressLog {
     /// The same for a refusal, whose length is limited: the remedy stays whole.
     pub(crate) fn summary(&self) -> String {
         let mut wait = lock(&self.0).wait.clone();
-        let mut length = wait.summary.to_string().chars().count();
+        let mut length = wait.summary.chars().count();
         let all = wait.details.len();
         wait.details.retain(|detail| {
-            length += detail.to_string().chars().count();
+            length += detail.chars().count();
             length <= SUMMARY_CHARS_MAX
         });
         if wait.details.len() < all {

@@ -43,7 +43,7 @@ use crate::{
     config::{Peers, Timing},
     error::{ConnectError, InitError},
     lease::{SHORT_ATTEMPT, call_once, repeat_init, slow_link_allowance, try_ask_once, try_call_once},
-    rpc::{Call, Cause, Detail, LeasesSince, MemberRole, OlderLeases, RequestError, StatusReport},
+    rpc::{Call, Detail, LeasesSince, MemberRole, OlderLeases, RequestError, StatusReport},
     runtime::{self, Either, clock::Clock, watch},
     transport::{
         CallError, Lan, LocalIdentity, Role, Security, StreamNetwork, TcpSettings, TcpTransport, Transport,
@@ -329,7 +329,7 @@ impl Connector {
                 Err((ConnectError::Refused { address: address.clone(), detail: error.reason() }, true))
             }
             Err(error) => {
-                let detail = Cause::of_call(&error).with(format!("{}: {}", user(address), error.reason()));
+                let detail = Detail::of_status_call(&error, user(address).because(error.reason()));
                 Err((self.unreachable(detail), error.is_refusal()))
             }
         }
@@ -380,8 +380,8 @@ impl Connector {
                 };
                 match result {
                     Err(InitError::Refused { detail }) if !may_have_formed.load(Ordering::Relaxed) => {
-                        let refusal = user(&host).because(Diagnostic::new(detail));
-                        let detail = failures.iter().fold(refusal, Diagnostic::with_cause).to_string();
+                        let refusal = user(&host).because(detail);
+                        let detail = failures.iter().fold(refusal, Diagnostic::detail).to_string();
                         return Err(InitError::Refused { detail });
                     }
                     Err(InitError::Refused { detail } | InitError::Unavailable { detail }) => {
@@ -466,7 +466,7 @@ impl ClusterConnection {
     }
 }
 
-/// One text with the failures at some hosts, and the first remedy that one of them has.
+/// One text with the failures at some hosts.
 fn list_failures(mut failures: Vec<String>) -> String {
     const LISTED_MAX: usize = 9;
     failures.sort();
@@ -476,7 +476,7 @@ fn list_failures(mut failures: Vec<String>) -> String {
         .iter()
         .take(LISTED_MAX - 1)
         .chain(&more)
-        .fold(Diagnostic::new(first), Diagnostic::with_cause)
+        .fold(Diagnostic::of(first), Diagnostic::detail)
         .to_string()
 }
 

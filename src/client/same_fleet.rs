@@ -13,8 +13,8 @@ use super::{connection::Connector, hints::FIRST_WAVE_OF_OPERATOR};
 use crate::{
     codec,
     error::{ConnectError, ReadError},
-    lease::{call_once, slow_link_allowance},
-    rpc::{Call, DISCOVERY_NAMES, StatusReport},
+    lease::{call_once, slow_link_allowance, try_call_once},
+    rpc::{Call, DISCOVERY_NAMES, Detail, StatusReport},
     runtime::injected_bug::injected,
     transport::{ConnectionClass, Peer, Transport},
     types::{ClusterId, user},
@@ -100,7 +100,7 @@ impl Connector {
         let witnesses: Vec<Witness> = answers.iter().map(witness).collect();
         let at = choose(&witnesses, first, is_outsider).map_err(|doubt| {
             self.unreachable(format!(
-                "{} answers at {}, but may be of another fleet: {doubt}; to be certain, give agents and clients a cluster name (ClientBuilder::cluster_name)",
+                "{} answers at {}, but may be of another fleet: {doubt}; to be certain, give agents and clients a cluster name (`cluster_name`, --cluster-name)",
                 user(agent),
                 hosts[first]
             ))
@@ -148,10 +148,15 @@ impl Connector {
         let mut hosts = if found.hosts.is_empty() { found.failed } else { found.hosts };
         hosts.sort();
         let question = Call::status();
-        let answers =
-            join_all(hosts.iter().map(|host| call_once(&*transport, host, &question, within))).await;
+        let answers = join_all(hosts.iter().map(|host| async {
+            match try_call_once(&*transport, host, &question, within).await {
+                Ok(answer) => answer.map_err(ReadError::from),
+                Err(error) => Err(ReadError::Unavailable { detail: Detail::of_status_call(&error, &error) }),
+            }
+        }))
+        .await;
         transport.shutdown().await;
-        hosts.into_iter().zip(answers.into_iter().map(|answer| answer.map_err(ReadError::from))).collect()
+        hosts.into_iter().zip(answers).collect()
     }
 }
 

@@ -73,7 +73,7 @@ impl Connector {
             probed.failures.iter().filter(|(_, error)| probed.agents.is_empty() && error.is_refusal());
         hosts.extend(probed.agents.iter().chain(refusing.map(|(hint, _)| hint)).cloned());
         let fault = self.peers.iter().find_map(|list| list.read(kind).1);
-        let fault = fault.or_else(|| self.lan.as_ref()?.trouble(true));
+        let fault = fault.or_else(|| Some(self.lan.as_ref()?.trouble(true)?.to_string()));
         let failure = probed.failures.first().map(|(_, error)| error.to_string()).or(fault);
         let failed = probed.failures.into_iter().map(|(hint, _)| hint).collect();
         Found { hosts, failed, failure: failure.unwrap_or_else(|| "the list of peers is empty".to_owned()) }

@@ -6,7 +6,7 @@ use super::{TlsFault, address::address_mistake};
 use crate::types::{
     Diagnose, Diagnostic, NameError, Role,
     limits::{ADDRESS_BYTES_MAX, FOUNDERS_MAX, MEMBERS_MAX, VOTERS_MAX, ZONE_BYTES_MAX},
-    set_by, setting, text, user,
+    text, user,
 };
 
 /// The remedy for an environment that names no cluster, or two.
@@ -234,12 +234,11 @@ impl Diagnose for ConfigFault {
         match self {
             Self::Name(error) => error.diagnostic(),
             Self::NoListenAddress => text!["no address to listen on"]
-                .help(text!["give one as host:port", set_by("AgentBuilder::listen")]),
-            Self::NoAgents => text!["no agent to connect to"].help(text![
-                "give the address of at least one agent",
-                set_by("ClientBuilder::agents"),
-                ", such as 127.0.0.1:7101"
-            ]),
+                .help("give one as host:port (`listen`, --listen)"),
+            Self::NoAgents => text!["no agent to connect to"].help(
+                "give the address of at least one agent (`agents`, --connect or LEASEHOLD_CONNECT), such as \
+                 127.0.0.1:7101",
+            ),
             Self::Address { what, address } => {
                 text!["{what} {address:?} is not an address"].because(address_mistake(address)).help(text![
                     "write host:port",
@@ -249,79 +248,53 @@ impl Diagnose for ConfigFault {
             }
             Self::NoFounders => text!["the agent has no way to find its cluster"]
                 .detail("it has nothing to discover, and neither founders nor members to join")
-                .help(text![
-                    "give all agents a DNS name or addresses that list them",
-                    set_by("AgentBuilder::discover"),
-                    " and the number to wait for",
-                    set_by("AgentBuilder::expect"),
-                    ", or the same founders",
-                    set_by("AgentBuilder::founders")
-                ]),
+                .help(
+                    "give all agents a DNS name or addresses that list them (`discover`, --discover or \
+                     LEASEHOLD_DISCOVER) and the number to wait for (`expect`, --expect), or the same founders \
+                     (`founders`, --founder)",
+                ),
             Self::FoundersAndJoin => text!["both founders and members to join"]
                 .detail("each of them is the list of all agents")
-                .help(text![
-                    "give one of the two: ",
-                    setting("AgentBuilder::founders"),
-                    " or ",
-                    setting("AgentBuilder::join")
-                ]),
+                .help("give one of the two: `founders` (--founder) or `join` (--join)"),
             Self::DiscoverAndList => text!["both addresses to discover, and founders or members to join"]
                 .detail("discovery finds the others by itself")
-                .help(text![
-                    "give only one of the three: ",
-                    setting("AgentBuilder::discover"),
-                    ", ",
-                    setting("AgentBuilder::founders"),
-                    " or ",
-                    setting("AgentBuilder::join")
-                ]),
+                .help(
+                    "give only one of the three: `discover` (--discover), `founders` (--founder) or `join` (--join)",
+                ),
             Self::ExpectWithoutDiscover => {
                 text!["a number of agents is expected, and there is nothing to discover them with"]
-                    .help(text!["add a name or addresses", set_by("AgentBuilder::discover")])
+                    .help("add a name or addresses (`discover`, --discover)")
             }
             Self::Expect { expect } => text!["{expect} agents are expected"].help(text![
-                setting("AgentBuilder::expect"),
-                " must be from 1 to {MEMBERS_MAX}, and should be 3 or 5"
+                "`expect` (--expect) must be from 1 to {MEMBERS_MAX}, and should be 3 or 5"
             ]),
             Self::TtlMax { ttl, max } => text!["the default ttl is {ttl:?}, and the longest is {max:?}"]
-                .help(text![
-                    "set a shorter ttl",
-                    set_by("AgentBuilder::ttl"),
-                    ", or allow a longer one",
-                    set_by("AgentBuilder::ttl_max")
-                ]),
+                .help("set a shorter ttl (`ttl`, --ttl), or allow a longer one (`ttl_max`, --ttl-max)"),
             Self::HoldersGoneInMemory => text!["an agent in memory can't skip the bootstrap wait"]
                 .because("each restart may form a new cluster while leases of the last one are held")
-                .help(text![
-                    "remove ",
-                    setting("AgentBuilder::danger_holders_gone"),
-                    "; for a shorter wait, lower ",
-                    setting("AgentBuilder::ttl_max")
-                ]),
+                .help(
+                    "remove `danger_holders_gone` (--danger-holders-gone); for a shorter wait, lower \
+                     `ttl_max` (--ttl-max)",
+                ),
             Self::VotersMax { voters_max } => {
                 text!["the largest number of voters is {voters_max}"].help(text![
-                    setting("AgentBuilder::voters_max"),
-                    " must be from 1 to {VOTERS_MAX}, and should be 3 or 5"
+                    "`voters_max` (--voters-max) must be from 1 to {VOTERS_MAX}, and should be 3 or 5"
                 ])
             }
             Self::DeadAfter { dead_after, min, forget_after } => {
                 text!["an unreachable voter is replaced after {dead_after:?}"].help(text![
-                    setting("AgentBuilder::dead_after"),
-                    " must be at least {min:?} (ten of the longest election timeouts), and at most \
-                     {forget_after:?}, after which an unreachable learner is removed",
-                    set_by("AgentBuilder::forget_after")
+                    "`dead_after` (--dead-after) must be at least {min:?} (ten of the longest election timeouts), \
+                     and at most {forget_after:?}, after which an unreachable learner is removed \
+                     (`forget_after`, --forget-after)"
                 ])
             }
             Self::TooManyFounders { count } => {
-                text!["there are {count} founders, and the limit is {FOUNDERS_MAX}"].help(text![
-                    "list 3 or 5",
-                    set_by("AgentBuilder::founders"),
-                    ", or any number in ",
-                    setting("AgentBuilder::discover")
-                ])
+                text!["there are {count} founders, and the limit is {FOUNDERS_MAX}"].help(
+                    "list 3 or 5 (`founders`, --founder), or any number in `discover` (--discover)",
+                )
             }
             Self::DuplicateFounder { address } => text!["the founder ", user(address), " is listed twice"]
-                .help(text!["list each agent once", set_by("AgentBuilder::founders")]),
+                .help("list each agent once (`founders`, --founder)"),
             Self::NotInList { address, list, has_vote } => describe_unlisted(address, list, *has_vote),
             Self::Duration { setting: name, value } => text!["{name} is {value:?}"]
                 .help(text![duration_setting(name), " must be in whole milliseconds, and at most 24 h"]),
@@ -335,44 +308,37 @@ impl Diagnose for ConfigFault {
             Self::ElectionTimeoutRange { min, max } => text!["election_timeout_max is {max:?}"]
                 .help(text!["it must be longer than election_timeout_min, {min:?}"]),
             Self::Quota { quota, value, min, max } => text!["the quota {quota} is {value}"]
-                .help(text!["it must be from {min} to {max}", set_by("AgentBuilder::quotas")]),
+                .help(text!["it must be from {min} to {max} (`quotas`, --quota)"]),
             Self::Ttl(error) => describe_default_ttl(error),
             Self::Plaintext { addresses } => text![
                 "without TLS, everyone who can reach these addresses can read all data and send any request"
             ]
             .detail(user(addresses.join(", ")))
-            .help(text![
-                "give all processes the secret that `leasehold secret` makes",
-                set_by("AgentBuilder::secret"),
-                ", or certificates",
-                set_by("AgentBuilder::tls"),
-                "; only on a fully trusted network, permit plaintext",
-                set_by("AgentBuilder::danger_plaintext")
-            ]),
+            .help(
+                "give all processes the secret that `leasehold secret` makes (`secret`, --secret-file or \
+                 LEASEHOLD_SECRET), or certificates (`tls`, --tls-ca, --tls-cert and --tls-key); only on a fully \
+                 trusted network, permit plaintext (`danger_plaintext`, --danger-plaintext)",
+            ),
             Self::NoDefaultSecret { detail } => {
-                text!["there are no credentials, and no default secret"].because(detail).help(text![
-                    "give all processes the secret that `leasehold secret` makes",
-                    set_by("AgentBuilder::secret"),
-                    "; only if you trust every user of this machine, permit plaintext",
-                    set_by("AgentBuilder::danger_plaintext")
-                ])
+                text!["there are no credentials, and no default secret"].because(detail).help(
+                    "give all processes the secret that `leasehold secret` makes (`secret`, --secret-file or \
+                     LEASEHOLD_SECRET); only if you trust every user of this machine, permit plaintext \
+                     (`danger_plaintext`, --danger-plaintext)",
+                )
             }
             Self::EmptyAllowList { role } => {
-                text!["the list of allowed {role}s", set_by("AgentBuilder::allow"), " is empty"]
+                text!["the list of allowed {role}s (`allow_{role}s`, --allow-{role}) is empty"]
                     .help(text!["give a name, or leave the list out to accept every {role}"])
             }
             Self::AllowWithoutTls => {
                 text!["a list of allowed names needs TLS, because without it an agent can claim any name"]
-                    .help(text![
-                        "give the secret",
-                        set_by("AgentBuilder::secret"),
-                        " or certificates",
-                        set_by("AgentBuilder::tls"),
-                        ", or remove the names"
-                    ])
+                    .help(
+                        "give the secret (`secret`, --secret-file or LEASEHOLD_SECRET) or certificates \
+                         (`tls`, --tls-ca, --tls-cert and --tls-key), or remove the names",
+                    )
             }
             Self::Variable { name, detail } => {
-                text![user(name), " can't be used"].because(Diagnostic::new(detail))
+                text![user(name), " can't be used"].because(detail)
             }
             Self::NoClusterInEnvironment => text!["the environment names no cluster"].help(THREE_CHOICES),
             Self::Tls(error) => error.diagnostic(),
@@ -380,15 +346,14 @@ impl Diagnose for ConfigFault {
                 "a list of peers needs a cluster name, because nothing else tells this fleet from another \
                  one"
             ]
-            .help(text!["give all agents and clients the same", set_by("AgentBuilder::cluster_name")]),
+            .help("give all agents and clients the same (`cluster_name`, --cluster-name)"),
             Self::ExpectWithHints => {
                 text!["a number of agents is expected, and there are only hints, as from gossip or mDNS"]
                     .detail("in a partition each side lists only itself, and would form a cluster of its own")
-                    .help(text![
-                        "remove ",
-                        setting("AgentBuilder::expect"),
-                        ", and create the cluster once with `init`, as in `leasehold init --lan`"
-                    ])
+                    .help(
+                        "remove `expect` (--expect), and create the cluster once with `init`, as in `leasehold \
+                         init --lan`",
+                    )
             }
             Self::StreamAddress { what, address } => text!["{what} {address:?} is not an address"]
                 .help(text!["give 1 to {ADDRESS_BYTES_MAX} bytes of text without control characters"]),
@@ -401,42 +366,34 @@ impl Diagnose for ConfigFault {
                 "without TLS, every peer on the stream network can send any request, also if that network \
                  encrypts"
             ]
-            .help(text![
-                "give a secret or certificates, or permit plaintext",
-                set_by("AgentBuilder::danger_plaintext"),
-                " if it admits only trusted peers"
-            ]),
+            .help(
+                "give a secret or certificates, or permit plaintext (`danger_plaintext`, --danger-plaintext) if \
+                 it admits only trusted peers",
+            ),
             Self::LanWithoutTls => {
                 text!["finding agents on the LAN needs TLS, because anybody there can announce an agent"]
-                    .help(text![
-                        "give the secret that `leasehold secret` makes",
-                        set_by("AgentBuilder::secret"),
-                        ", a ticket or certificates, without ",
-                        setting("AgentBuilder::danger_plaintext")
-                    ])
+                    .help(
+                        "give the secret that `leasehold secret` makes (`secret`, --secret-file or \
+                         LEASEHOLD_SECRET), a ticket or certificates, without \
+                         `danger_plaintext` (--danger-plaintext)",
+                    )
             }
             Self::LanWithoutTcp => {
                 text!["mDNS finds addresses of TCP, and the settings have another network"]
                     .help("remove `lan`, and give a list of peers")
             }
             Self::LanUnavailable { detail } => {
-                text!["can't use mDNS, which needs multicast on UDP port 5353"].because(detail).help(text![
-                    "without multicast, replace ",
-                    setting("AgentBuilder::lan"),
-                    " by addresses or a DNS name: ",
-                    setting("AgentBuilder::discover"),
-                    " for an agent, or ",
-                    setting("ClientBuilder::agents"),
-                    " for a client"
-                ])
+                text!["can't use mDNS, which needs multicast on UDP port 5353"].because(detail).help(
+                    "without multicast, replace `lan` (--lan) by addresses or a DNS name: `discover` (--discover) \
+                     for an agent, or `agents` (--connect) for a client",
+                )
             }
             Self::Zone => text!["the zone has more than {ZONE_BYTES_MAX} bytes, or a control character"]
-                .help(text!["give a short label", set_by("AgentBuilder::zone"), ", such as rack-1"]),
+                .help("give a short label (`zone`, --zone), such as rack-1"),
             Self::VotersMin { voters_min, voters_max } => {
                 text!["the smallest number of voters is {voters_min}"].help(text![
-                    setting("AgentBuilder::voters_min"),
-                    " must be from 1 to the largest number, which is {voters_max}",
-                    set_by("AgentBuilder::voters_max")
+                    "`voters_min` (--voters-min) must be from 1 to the largest number, which is {voters_max} \
+                     (`voters_max`, --voters-max)"
                 ])
             }
         }
@@ -451,15 +408,12 @@ impl From<TtlError> for ConfigFault {
 
 fn describe_unlisted(address: &str, list: &[String], has_vote: bool) -> Diagnostic {
     let mut remedy = text![
-        "list all agents that may vote on every agent",
-        set_by("AgentBuilder::discover"),
-        ", or advertise the address that the list has for this one",
-        set_by("AgentBuilder::advertise")
+        "list all agents that may vote on every agent (`discover`, --discover), or advertise the address that the \
+         list has for this one (`advertise`, --advertise)"
     ];
     // A voter would keep its vote.
     if !has_vote {
-        remedy =
-            text![remedy, "; an agent that is never listed needs ", setting("AgentBuilder::learner_only")];
+        remedy = text![remedy, "; an agent that is never listed needs `learner_only` (--learner-only)"];
     }
 
     let role = if has_vote { "has a vote" } else { "may vote" };
@@ -472,40 +426,34 @@ fn describe_unlisted(address: &str, list: &[String], has_vote: bool) -> Diagnost
 /// Without a setting of its own, the default ttl is at most the longest one.
 fn describe_default_ttl(error: &TtlError) -> Diagnostic {
     error.diagnostic().help(match error {
-        TtlError::TooShort { min, .. } => text![
-            "set the ttl",
-            set_by("AgentBuilder::ttl"),
-            " and its limit (",
-            setting("AgentBuilder::ttl_max"),
-            ") to at least {min:?}"
-        ],
-        TtlError::TooLong { .. } => text![
-            "set a shorter ttl",
-            set_by("AgentBuilder::ttl"),
-            ", which is enough because leases are renewed"
-        ],
+        TtlError::TooShort { min, .. } => {
+            text!["set the ttl (`ttl`, --ttl) and its limit (`ttl_max`, --ttl-max) to at least {min:?}"]
+        }
+        TtlError::TooLong { .. } => {
+            text!["set a shorter ttl (`ttl`, --ttl), which is enough because leases are renewed"]
+        }
     })
 }
 
-/// The setting that has an address with this purpose, in parentheses.
-fn address_setting(what: &str) -> Diagnostic {
-    let method = match what {
-        "the listening address" => "AgentBuilder::listen",
-        "the advertised address" => "AgentBuilder::advertise",
-        "the founder" => "AgentBuilder::founders",
-        "the member to join" => "AgentBuilder::join",
-        "the name to discover" => "AgentBuilder::discover",
-        "the agent's address" => "ClientBuilder::agents",
-        _ => return text![""],
-    };
-    set_by(method)
+/// The setting that has an address with this purpose.
+fn address_setting(what: &str) -> &'static str {
+    match what {
+        "the listening address" => " (`listen`, --listen)",
+        "the advertised address" => " (`advertise`, --advertise)",
+        "the founder" => " (`founders`, --founder)",
+        "the member to join" => " (`join`, --join)",
+        "the name to discover" => " (`discover`, --discover)",
+        "the agent's address" => " (`agents`, --connect)",
+        _ => "",
+    }
 }
 
 /// The setting that has a time with this name.
-fn duration_setting(name: &str) -> Diagnostic {
+fn duration_setting(name: &str) -> &'static str {
     match name {
-        "ttl" | "ttl_max" => setting(&format!("AgentBuilder::{name}")),
-        _ => text!["it"],
+        "ttl" => "`ttl` (--ttl)",
+        "ttl_max" => "`ttl_max` (--ttl-max)",
+        _ => "it",
     }
 }
 
@@ -526,7 +474,7 @@ impl Diagnose for ConfigError {
 /// A detail for each fault, and the remedies of all.
 pub(super) fn list_faults(what: &str, faults: &[impl Diagnose]) -> Diagnostic {
     if let [fault] = faults {
-        return fault.diagnostic().with_variables();
+        return fault.diagnostic();
     }
 
     let count = faults.len();
@@ -538,5 +486,5 @@ pub(super) fn list_faults(what: &str, faults: &[impl Diagnose]) -> Diagnostic {
     for remedy in remedies.iter().skip(1) {
         all = all.ending_with(text!["; ", remedy]);
     }
-    all.with_variables()
+    all
 }

@@ -44,7 +44,7 @@ pub enum TlsFault {
     Expired {
         /// The path of the certificate.
         cert: String,
-        /// When it expired. For an intermediate certificate, also the remedy.
+        /// When it expired, and the remedy.
         detail: String,
     },
     /// The certificate is invalid for another reason.
@@ -113,10 +113,7 @@ impl Diagnose for TlsFault {
                     ],
                 )
             }
-            Self::Expired { cert, detail } => {
-                text!["the certificate ", user(cert), " has expired (", Diagnostic::new(detail), ")"]
-                    .or_help("issue a new one with `leasehold certs issue`")
-            }
+            Self::Expired { cert, detail } => text!["the certificate ", user(cert), " has expired {detail}"],
             Self::Unusable { cert, detail } => text!["the certificate ", user(cert), " can't be used"]
                 .because(detail)
                 .help("issue a new one with `leasehold certs issue`"),
@@ -137,10 +134,10 @@ impl Diagnose for TlsFault {
                 " --role {role} --dir FOLDER`, or use the name in the certificate"
             ]),
             Self::UnusableKey { key, detail } => {
-                text!["the key ", user(key), " can't be used"].because(Diagnostic::new(detail))
+                text!["the key ", user(key), " can't be used"].because(detail)
             }
-            Self::Secret { detail } => text!["the secret can't be used"].because(Diagnostic::new(detail)),
-            Self::Ticket { detail } => text!["the ticket is invalid"].because(Diagnostic::new(detail)),
+            Self::Secret { detail } => text!["the secret can't be used"].because(detail),
+            Self::Ticket { detail } => text!["the ticket is invalid"].because(detail),
         }
     }
 }

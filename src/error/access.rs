@@ -156,7 +156,7 @@ impl Diagnose for WriteLost {
         let token = token.map(|token| format!(" (token {token})")).unwrap_or_default();
         let lost = text!["the write guard of {lease}{token} is lost"];
         match last_failure.as_deref() {
-            Some(cause @ Self::RUNTIME_STOOD_STILL) => lost.because(Diagnostic::new(cause)),
+            Some(cause @ Self::RUNTIME_STOOD_STILL) => lost.because(cause),
             Some(failure) => {
                 lost.because(reason).ending_with(text![" (the last heartbeat failed: {failure})"])
             }

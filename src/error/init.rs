@@ -41,9 +41,9 @@ impl Diagnose for InitError {
             ]
             .help("see `leasehold status`"),
             Self::Unavailable { detail } => text!["no cluster was formed in time"]
-                .with_cause(detail)
-                .or_help("check that the agents run, and try again"),
-            Self::Refused { detail } => text!["no cluster was formed"].because(Diagnostic::new(detail)),
+                .detail(detail)
+                .help("check that the agents run, and try again"),
+            Self::Refused { detail } => text!["no cluster was formed"].because(detail),
         }
     }
 }

@@ -46,7 +46,7 @@ impl Diagnose for ScheduleError {
     fn diagnostic(&self) -> Diagnostic {
         match self {
             Self::Expression { expression, detail } => text!["{expression:?} is no cron expression"]
-                .because(Diagnostic::unsplit(detail))
+                .because(detail)
                 .help("write the minute, hour, day, month and weekday, as in \"30 2 * * *\", or six fields with the second first"),
             Self::NoTime { expression } => {
                 text!["the schedule {expression:?} matches no time"].help("check its day and its month")

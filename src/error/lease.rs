@@ -11,7 +11,7 @@ use crate::{
     types::{
         AgentName, Diagnose, Diagnostic, Mode, Name, NameError, SetError,
         limits::{METADATA_BYTES_MAX, PERMITS_MAX},
-        mistakes, set_by, text, user,
+        mistakes, text, user,
     },
 };
 
@@ -157,29 +157,29 @@ impl Diagnose for AcquireError {
             Self::AlreadyRan { name, run } if run.has_failed() => {
                 text!["{name:?} is skipped, because its run of this slot has failed"]
                     .detail(text!["it {run}"])
-                    .help(text!["if the job is safe to repeat, allow that", set_by("LeaseRequest::retry_failed")])
+                    .help("if the job is safe to repeat, allow that (`retry_failed`, --retry-failed)")
             }
             Self::AlreadyRan { name, run } => text!["{name:?} {run}"],
             Self::TimedOut { name, within } => text!["{name:?} was not granted within {within:?}"]
                 .help("wait longer, or check who holds it and who waits: permits with different totals exclude each other"),
             Self::Unavailable { name, detail } => {
-                text!["could not request {name:?}"].because(Diagnostic::new(detail))
+                text!["could not request {name:?}"].because(detail)
             }
             Self::Unknown { name, detail, ttl } => text!["it is unknown whether {name:?} was granted"]
-                .because(Diagnostic::new(detail))
+                .because(detail)
                 .detail(text!["it is being cancelled, and the name is free within {ttl:?} at the latest"]),
             Self::Refused { name, detail } => {
-                text!["the request for {name:?} was refused"].because(Diagnostic::new(detail))
+                text!["the request for {name:?} was refused"].because(detail)
             }
             Self::Stopped { detail } => describe_stop(detail),
             Self::InvalidSet(error) => error.diagnostic(),
-            Self::Watchdog { detail } => text!["the watchdog can't protect this lease"].because(Diagnostic::new(detail)),
+            Self::Watchdog { detail } => text!["the watchdog can't protect this lease"].because(detail),
         }
     }
 }
 
 pub(super) fn describe_stop(detail: &str) -> Diagnostic {
-    text!["the agent has stopped (", Diagnostic::unsplit(detail), ")"].help("start it again")
+    text!["the agent has stopped ({detail})"].help("start it again")
 }
 
 fn describe_held(name: &Name, holder: &HolderInfo) -> Diagnostic {
@@ -255,7 +255,7 @@ impl Diagnose for RenewError {
         match self {
             Self::Lost(error) => error.diagnostic(),
             Self::Unavailable { name, detail } => text!["could not renew the lease on {name:?}"]
-                .because(Diagnostic::new(detail))
+                .because(detail)
                 .detail("it is valid until its deadline")
                 .or_help("try again"),
         }
@@ -303,11 +303,9 @@ impl Diagnose for ReleaseError {
     fn diagnostic(&self) -> Diagnostic {
         match self {
             Self::Unknown { name, ttl, detail } => text!["it is unknown whether {name:?} was released"]
-                .because(Diagnostic::new(detail))
+                .because(detail)
                 .detail(text!["the name is free within {ttl:?} at the latest"]),
-            Self::Refused { name, detail } => {
-                text!["the release of {name:?} was refused"].because(Diagnostic::new(detail))
-            }
+            Self::Refused { name, detail } => text!["the release of {name:?} was refused"].because(detail),
         }
     }
 }
@@ -356,9 +354,9 @@ impl Diagnose for ReadError {
         match self {
             Self::Name(error) => error.diagnostic(),
             Self::Unavailable { detail } => {
-                text!["no up-to-date answer"].because(Diagnostic::new(detail)).or_help("try again later")
+                text!["no up-to-date answer"].because(detail).or_help("try again later")
             }
-            Self::Refused { detail } => Diagnostic::new(detail),
+            Self::Refused { detail } => Diagnostic::of(detail),
             Self::Stopped { detail } => describe_stop(detail),
         }
     }
@@ -476,14 +474,10 @@ impl Diagnose for RevokeError {
                 text!["can't transfer {name:?}, because it has {holders} holders"]
                     .help("to end all their leases, revoke them")
             }
-            Self::Unavailable { name, detail } => {
-                text!["could not revoke {name:?}"].because(Diagnostic::new(detail))
-            }
-            Self::Refused { name, detail } => {
-                text!["{name:?} was not revoked"].because(Diagnostic::new(detail))
-            }
+            Self::Unavailable { name, detail } => text!["could not revoke {name:?}"].because(detail),
+            Self::Refused { name, detail } => text!["{name:?} was not revoked"].because(detail),
             Self::Unknown { name, detail } => text!["it is unknown whether {name:?} was revoked"]
-                .because(Diagnostic::new(detail))
+                .because(detail)
                 .help("check who holds it, or revoke it again"),
             Self::Stopped { detail } => describe_stop(detail),
             Self::Partial { name, revoked, remaining, cause } => {
@@ -512,9 +506,9 @@ impl RevokeError {
     /// The cause, without a word about the effect.
     fn detail(&self) -> Diagnostic {
         match self {
-            Self::Refused { detail, .. } => Diagnostic::new(detail),
+            Self::Refused { detail, .. } => Diagnostic::of(detail),
             Self::Unavailable { detail, .. } | Self::Unknown { detail, .. } => {
-                Diagnostic::new(detail).help("revoke it again")
+                Diagnostic::of(detail).help("revoke it again")
             }
             other => other.diagnostic(),
         }

@@ -42,17 +42,15 @@ pub enum MemberError {
 impl Diagnose for MemberError {
     fn diagnostic(&self) -> Diagnostic {
         match self {
-            Self::Refused { detail } => text!["the cluster was not changed"].because(Diagnostic::new(detail)),
+            Self::Refused { detail } => text!["the cluster was not changed"].because(detail),
             Self::Unavailable { detail } => text!["the cluster could not be changed in time"]
-                .because(Diagnostic::new(detail))
+                .because(detail)
                 .or_help("try again when a majority of the voters is connected"),
             Self::Unknown { detail } => text!["it is unknown whether the cluster was changed"]
-                .because(Diagnostic::new(detail))
+                .because(detail)
                 .or_help("look at it, or try again"),
             Self::Stopped { detail } => describe_stop(detail),
-            Self::Partial { detail } => {
-                text!["leaving the cluster has failed halfway"].because(Diagnostic::new(detail))
-            }
+            Self::Partial { detail } => text!["leaving the cluster has failed halfway"].because(detail),
         }
     }
 }
@@ -60,9 +58,12 @@ impl Diagnose for MemberError {
 impl MemberError {
     /// The failure of a leave that has ended leases. It becomes [`Partial`](Self::Partial).
     pub(crate) fn after_releases(failure: RequestError) -> RequestError {
-        RequestError::Unknown(Cause::LeasesReleased.with(
-            Diagnostic::new(failure).detail("the agent has given up its leases, and goes on without them"),
-        ))
+        RequestError::Unknown(
+            Cause::LeasesReleased.with(
+                Diagnostic::of(Detail::from(failure))
+                    .detail("the agent has given up its leases, and goes on without them"),
+            ),
+        )
     }
 
     /// Whether trying again can help, because the cause may pass by itself.

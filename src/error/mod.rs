@@ -1,6 +1,6 @@
 //! Errors: one enum for each kind of call. Each variant says whether the call may have had an effect.
 //!
-//! `src/types/diagnostic/mod.rs` describes the parts of their messages.
+//! `src/types/diagnostic.rs` describes the parts of their messages.
 //!
 //! [`Error`](crate::Error), which contains all of them, is in `src/lease/error.rs`, because one of its
 //! variants contains a lease.
@@ -38,5 +38,5 @@ pub(crate) use self::{
 #[doc(hidden)]
 pub mod diagnostics {
     pub use super::permit_totals::{find_other_total, other_total};
-    pub use crate::types::{Diagnose, Diagnostic, SettingNames};
+    pub use crate::types::{Diagnose, Diagnostic, user};
 }

@@ -3,7 +3,7 @@
 use super::{ReadError, lease::has_free_permits};
 use crate::{
     state_machine::{HolderInfo, NameReport, WaiterInfo},
-    types::{Diagnostic, Mode, text},
+    types::{Diagnostic, Mode, text, user},
 };
 
 /// The cause and the remedy, if a request for a permit has another total than this holder.
@@ -37,7 +37,7 @@ pub async fn find_other_total(
 
 fn other_total_of_waiter(requested: Mode, waiter: &WaiterInfo) -> Option<Diagnostic> {
     let (ours, theirs) = different_totals(requested, waiter.mode)?;
-    let agent = Diagnostic::quote_if_needed(&waiter.agent);
+    let agent = user(&waiter.agent);
     Some(
         text!["permits with different totals exclude each other"]
             .because(text!["the earlier waiter {agent} has a total of {theirs}, and this request of {ours}"])

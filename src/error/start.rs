@@ -7,7 +7,7 @@ use crate::{
     rpc::{Cause, Detail},
     storage::StorageError,
     transport::BindError,
-    types::{ClusterId, Diagnose, Diagnostic, set_by, text, user},
+    types::{ClusterId, Diagnose, Diagnostic, text, user},
 };
 
 /// Stands for the addresses of agents that mDNS hasn't found.
@@ -18,7 +18,10 @@ impl super::ReadError {
     #[doc(hidden)]
     #[must_use]
     pub fn waiting_for(&self) -> Option<&str> {
-        if let Self::Unavailable { detail } = self { detail.waiting_for() } else { None }
+        match self {
+            Self::Unavailable { detail } if detail.cause == Cause::Starting => Some(detail),
+            _ => None,
+        }
     }
 }
 
@@ -131,20 +134,20 @@ impl Diagnose for StartError {
                     )
             }
             Self::TimingDiffers { at, detail } => {
-                text!["the member at ", user(at), " has different timing settings"].because(detail).help(
-                    text!["give all agents of a cluster the same timing", set_by("AgentBuilder::timing")],
-                )
+                text!["the member at ", user(at), " has different timing settings"]
+                    .because(detail)
+                    .help(text!["give all agents of a cluster the same timing (`profile`, --profile)"])
             }
             Self::MembershipRefused { cluster, detail } => {
-                text!["cluster {cluster} refuses this agent"].because(Diagnostic::new(detail))
+                text!["cluster {cluster} refuses this agent"].because(detail)
             }
             Self::NotReady { within, waiting_for } => text!["not ready within {within:?}"]
-                .because(Diagnostic::new(waiting_for))
-                .or_help("start the other agents, or allow more time"),
+                .because(waiting_for)
+                .help("correct what it waits for, or allow more time"),
             Self::StoppedItself { reason } => text!["the agent has stopped"]
-                .because(Diagnostic::new(reason))
+                .because(reason)
                 .detail("no confirmed data is lost")
-                .or_help("fix the cause and start it again"),
+                .help("fix the cause and start it again"),
             Self::Stopped => text!["the agent was stopped"],
         }
     }
@@ -193,17 +196,15 @@ impl Diagnose for ConnectError {
         match self {
             Self::Config(error) => error.diagnostic(),
             Self::Unreachable { addresses, detail } => describe_unreachable(addresses, detail),
-            Self::Refused { address, detail } => {
-                text!["can't connect to ", user(address)].because(Diagnostic::new(detail)).with_variables()
-            }
+            Self::Refused { address, detail } => text!["can't connect to ", user(address)].because(detail),
         }
     }
 }
 
 fn describe_unreachable(addresses: &[String], detail: &Detail) -> Diagnostic {
     const LISTED_MAX: usize = 3;
-    if let Some(wait) = detail.waiting_for() {
-        return text!["no agent is ready"].because(Diagnostic::new(wait));
+    if detail.cause == Cause::Starting {
+        return text!["no agent is ready"].because(detail);
     }
     let place = match addresses {
         [lan] if lan == THE_LAN => format!("on {THE_LAN}"),
@@ -213,13 +214,13 @@ fn describe_unreachable(addresses: &[String], detail: &Detail) -> Diagnostic {
         _ => format!("at {}", user(addresses.join(", "))),
     };
     if matches!(detail.cause, Cause::Rejected | Cause::Overloaded | Cause::TooManyConnections) {
-        return text!["no agent {place} admitted this client"].with_cause(detail);
+        return text!["no agent {place} admitted this client"].detail(detail);
     }
-    let silence = text!["no agent answered {place}"].with_cause(detail);
+    let silence = text!["no agent answered {place}"].detail(detail);
     if addresses == [THE_LAN] {
         return silence;
     }
-    silence.or_help(text!["start an agent there, or check the addresses", set_by("ClientBuilder::agents")])
+    silence.or_help("start an agent there, or check the addresses (`agents`, --connect)")
 }
 
 impl ConnectError {

@@ -63,14 +63,13 @@ impl Diagnose for StoreError {
                 text!["{lease} can't have a ttl of {ttl:?}"].help(text!["it must be from {min:?} to {max:?}"])
             }
             Self::Configuration { lease, detail } => {
-                text!["{lease} has an invalid configuration"].because(Diagnostic::new(detail))
+                text!["{lease} has an invalid configuration"].because(detail)
             }
             Self::Failed { lease, action, detail } => text!["could not {action} {lease}"]
-                .because(Diagnostic::new(detail))
-                .or_help("check that the system is running and reachable"),
+                .because(detail)
+                .help("check that the system is running and reachable"),
             Self::Refused { lease, action, detail, .. } => {
-                text!["could not {action} {lease}, and trying again won't help"]
-                    .because(Diagnostic::new(detail))
+                text!["could not {action} {lease}, and trying again won't help"].because(detail)
             }
         }
     }

@@ -18,7 +18,6 @@ use crate::{
     metrics,
     rpc::{MemberRole, Slowdown, StatusReport},
     runtime::{self, clock},
-    types::SettingNames,
 };
 
 /// How long a request for metrics waits for the list of members.
@@ -71,10 +70,7 @@ fn answer(fault: Option<String>, slowdowns: &[Slowdown]) -> Response {
     let slow: String = slowdowns.iter().map(|slowdown| format!("{slowdown}\n")).collect();
     match fault {
         None => format!("ok\n{slow}").into_response(),
-        Some(fault) => {
-            (StatusCode::SERVICE_UNAVAILABLE, format!("{}\n{slow}", SettingNames::Flags.translate(&fault)))
-                .into_response()
-        }
+        Some(fault) => (StatusCode::SERVICE_UNAVAILABLE, format!("{fault}\n{slow}")).into_response(),
     }
 }
 

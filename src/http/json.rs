@@ -14,7 +14,7 @@ use crate::{
         Slowdown, StatusReport,
     },
     state_machine::{EndReason, ExpiryCause, HolderInfo, NameReport, RunInfo, Slot, WaiterInfo},
-    types::{Mode, Name, SetInfo, SettingNames, floor_ms},
+    types::{Mode, Name, SetInfo, floor_ms},
 };
 
 /// A time.
@@ -66,7 +66,7 @@ pub fn status_with_health(report: &StatusReport, health: Option<&ClusterHealth>)
     json["survives_zone_loss"] = health.and_then(|it| it.survives_zone_loss).into();
     json["zone_votes"] = health.map_or_else(|| json!({}), |health| json!(health.zone_votes));
     let warnings = health.into_iter().flat_map(ClusterHealth::all_warnings);
-    json["warnings"] = warnings.map(|warning| SettingNames::Flags.translate(&warning)).collect();
+    json["warnings"] = warnings.collect();
     json
 }
 
@@ -101,7 +101,7 @@ pub fn member(member: &MemberReport) -> Value {
         "log_index": member.log_index,
         "behind": member.behind,
         "stalled_ms": member.stalled_for.map(milliseconds),
-        "problem": member.problem.as_deref().map(|problem| SettingNames::Flags.translate(problem)),
+        "problem": member.problem,
     })
 }
 

@@ -55,7 +55,7 @@ use crate::{
     types::{
         Diagnose, Diagnostic, Rights, Role,
         limits::{HTTP_CONNECTIONS_MAX, HTTP_HEADER_BYTES_MAX, HTTP_HEADERS_MAX, HTTP_READ_TIMEOUT},
-        set_by, text, user,
+        text, user,
     },
 };
 
@@ -104,13 +104,11 @@ impl Diagnose for HttpError {
                 user(address),
                 ", and the agent has no certificates and no secret"
             ]
-            .help(text![
-                "give it the secret that `leasehold secret` makes",
-                set_by("AgentBuilder::secret"),
-                " or certificates",
-                set_by("AgentBuilder::tls"),
-                ", listen on 127.0.0.1, or permit plaintext in a fully trusted network"
-            ]),
+            .help(
+                "give it the secret that `leasehold secret` makes (`secret`, --secret-file or LEASEHOLD_SECRET) \
+                 or certificates (`tls`, --tls-ca, --tls-cert and --tls-key), listen on 127.0.0.1, or permit \
+                 plaintext in a fully trusted network",
+            ),
             Self::NoToken { address } => {
                 text!["other machines can reach ", user(address), ", so HTTP needs a token there"]
                     .help("set one, or listen on 127.0.0.1")

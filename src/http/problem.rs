@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 
 use crate::{
     error::ReadError,
-    rpc::RequestError,
-    types::{Diagnose, SettingNames},
+    rpc::{Detail, RequestError},
+    types::Diagnose,
 };
 
 /// The module's documentation describes each problem.
@@ -105,7 +105,7 @@ impl Problem {
 
     /// The permissions refuse the caller, with the line that a client would get over the wire.
     pub(super) fn denied(denial: impl AsRef<str>) -> Self {
-        Self::forbidden(SettingNames::Flags.translate(denial.as_ref()))
+        Self::forbidden(denial.as_ref().to_owned())
     }
 
     pub(super) fn not_found(detail: &str) -> Self {
@@ -190,7 +190,7 @@ impl Problem {
 
 impl From<RequestError> for Problem {
     fn from(error: RequestError) -> Self {
-        let detail = SettingNames::Flags.translate(&error.to_string());
+        let detail = Detail::from(error.clone()).diagnostic();
         match error {
             RequestError::NotLeader { .. } | RequestError::Unavailable(_) => Self::unavailable(detail),
             RequestError::Refused(_) => Self::refused(detail),
@@ -202,7 +202,7 @@ impl From<RequestError> for Problem {
 
 impl From<ReadError> for Problem {
     fn from(error: ReadError) -> Self {
-        let detail = error.diagnostic().with_names(SettingNames::Flags);
+        let detail = error.diagnostic();
         match error {
             ReadError::Name(_) => Self::invalid(detail),
             ReadError::Refused { .. } => Self::refused(detail),

@@ -23,9 +23,6 @@ use crate::{
     types::{Deadline, Diagnostic, Moment, backoff, floor_ms, round_to_ms, text, user},
 };
 
-/// The usual remedy of [`Cause::NoMajority`].
-const CHECK_THE_MAJORITY: &str = "check that a majority of the agents is running and connected";
-
 /// The pause before the next attempt: a random time between these two, so that callers don't retry at the same time.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(40));
 const PAUSE_DOUBLINGS_MAX: usize = 3;
@@ -196,13 +193,11 @@ impl<'a> Attempts<'a> {
         if !addresses.is_empty() {
             text = text.detail(text!["asked: ", user(addresses.join(", "))]);
         }
-        let text = text.with_cause(&last_failure);
+        let text = text.detail(&last_failure.text);
         let detail = match last_failure.cause {
             // An agent asks no address, only the leader. If that is starting, the cluster has none.
-            Cause::Starting if !addresses.is_empty() => {
-                Cause::Starting.with(text.or_help(CHECK_THE_MAJORITY))
-            }
-            Cause::Other | Cause::Starting => Cause::NoMajority.with(text.or_help(CHECK_THE_MAJORITY)),
+            Cause::Starting if !addresses.is_empty() => Cause::Starting.with(text),
+            Cause::Other | Cause::Starting => Cause::NoMajority.with(text),
             // The leader has answered.
             Cause::OlderLeases => last_failure,
             cause => cause.with(text),
@@ -244,12 +239,13 @@ mod tests {
     fn full_agent_names_its_quota_and_no_majority() {
         let text_after = |reason| {
             let error = CallError::NotSent { address: "a:1".to_owned(), reason };
-            error_after(&[RequestError::from(&error)]).to_string()
+            Diagnostic::of(Detail::from(error_after(&[RequestError::from(&error)]))).to_string()
         };
         let busy = text_after(NotSentReason::Busy);
-        assert!(busy.contains("`requests_per_peer`") && !busy.contains(CHECK_THE_MAJORITY), "{busy}");
+        assert!(busy.contains("`requests_per_peer`") && !busy.contains("check that a majority"), "{busy}");
         assert!(
-            text_after(NotSentReason::Unreachable { detail: String::new() }).contains(CHECK_THE_MAJORITY)
+            text_after(NotSentReason::Unreachable { detail: String::new() })
+                .contains("check that a majority")
         );
     }
 
@@ -308,8 +304,8 @@ mod tests {
     #[test]
     fn advice_is_given_once() {
         let own = error_after(&[]);
-        let text = error_after(&[own]).to_string();
-        assert_eq!(text.matches(CHECK_THE_MAJORITY).count(), 1, "{text}");
+        let text = Diagnostic::of(Detail::from(error_after(&[own]))).to_string();
+        assert_eq!(text.matches("check that a majority").count(), 1, "{text}");
     }
 
     #[test]

@@ -368,15 +368,13 @@ impl Diagnose for TransferError {
             Self::Lost(error) => error.diagnostic(),
             Self::Unknown { name, ttl, detail } => {
                 text!["it is unknown whether the lease on {name:?} was transferred"]
-                    .because(Diagnostic::new(detail))
+                    .because(detail)
                     .detail(text!["if not, the name is free within {ttl:?} at the latest"])
             }
-            Self::Stopped { name, detail } => text![
-                "the lease on {name:?} was not transferred, because the agent has stopped (",
-                Diagnostic::unsplit(detail),
-                ")"
-            ]
-            .help("start it again"),
+            Self::Stopped { name, detail } => {
+                text!["the lease on {name:?} was not transferred, because the agent has stopped ({detail})"]
+                    .help("start it again")
+            }
             Self::Set { name, .. } => {
                 text!["can't transfer the lease on {name:?}"].because(SetError::TRANSFER)
             }

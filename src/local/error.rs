@@ -58,8 +58,7 @@ impl Diagnose for LocalError {
     fn diagnostic(&self) -> Diagnostic {
         match self {
             Self::Directory { path, detail } => {
-                text!["can't use ", user(path.display()), " for the local cluster"]
-                    .because(Diagnostic::new(detail))
+                text!["can't use ", user(path.display()), " for the local cluster"].because(detail)
             }
             Self::Deleted { path } => text![
                 "the local cluster in ",
@@ -69,7 +68,7 @@ impl Diagnose for LocalError {
             .help("try again when they have ended"),
             Self::Agent { path, detail } => {
                 text!["the agent of the local cluster in ", user(path.display()), " doesn't run"]
-                    .because(Diagnostic::new(detail))
+                    .because(detail)
             }
             Self::NoAnswer { path } => {
                 text!["the agent of the local cluster in ", user(path.display()), " doesn't answer"].help(

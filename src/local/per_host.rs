@@ -151,9 +151,7 @@ pub enum PerHostError {
 impl Diagnose for PerHostError {
     fn diagnostic(&self) -> Diagnostic {
         match self {
-            Self::Agent { detail } => {
-                text!["the agent of this host doesn't run"].because(Diagnostic::new(detail))
-            }
+            Self::Agent { detail } => text!["the agent of this host doesn't run"].because(detail),
             Self::OtherSettings { variables } => text![
                 "the agent of this host has other clients, and runs with another ",
                 user(variables.join(", "))

@@ -3,9 +3,10 @@
 use std::{fmt, ops::Deref};
 
 use super::code;
-use crate::transport::{CallError, NotSentReason, error::RejectionCode};
-
-const STILL_STARTING: &str = "this agent is still starting: ";
+use crate::{
+    transport::{CallError, NotSentReason, error::RejectionCode},
+    types::{Diagnose, Diagnostic},
+};
 
 /// Why a call failed: a text for people, and a [`Cause`] for programs. It dereferences to the text, which any release may reword.
 ///
@@ -102,17 +103,22 @@ impl Detail {
         Cause::AlreadyStopped.with(format_args!("{reason}; the call had no effect"))
     }
 
-    /// The agent is still starting, and waits for this.
-    pub(crate) fn still_starting(wait: impl fmt::Display) -> Self {
-        Cause::Starting.with(format_args!("{STILL_STARTING}{wait}"))
-    }
-
-    /// What the agent waits for, if it is still starting.
-    pub(crate) fn waiting_for(&self) -> Option<&str> {
-        if self.cause != Cause::Starting {
-            return None;
+    /// The failure of a status call to one agent. A starting agent refuses with nothing but what it waits for.
+    pub(crate) fn of_status_call(error: &CallError, text: impl fmt::Display) -> Self {
+        match Cause::of_call(error) {
+            Cause::Starting => Cause::Starting.with(error.reason()),
+            cause => cause.with(text),
         }
-        Some(self.text.split_once(STILL_STARTING).map_or(&self.text, |(_, wait)| wait))
+    }
+}
+
+impl Diagnose for Detail {
+    fn diagnostic(&self) -> Diagnostic {
+        let failure = self.text.diagnostic();
+        match self.cause {
+            Cause::NoMajority => failure.help("check that a majority of the agents is running and connected"),
+            _ => failure,
+        }
     }
 }
 

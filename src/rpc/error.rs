@@ -129,13 +129,13 @@ mod tests {
 
     #[test]
     fn starting_agent_is_known_by_its_code_and_not_by_its_words() {
-        let text = Detail::still_starting("a leader").to_string();
-        let refusal = RequestRefusal::new(code::NOT_SERVING, text.clone());
-        let refused = RequestError::from(&CallError::Refused { address: "a:1".to_owned(), refusal });
-        assert_eq!(Detail::from(sent_in(FORMAT_VERSION, &refused)).waiting_for(), Some("a leader"));
-
-        let only_words = RequestError::Unavailable(text.into());
-        assert_eq!(Detail::from(sent_in(FORMAT_VERSION, &only_words)).waiting_for(), None);
+        let refused = |code| {
+            let refusal = RequestRefusal::new(code, "waiting for a leader");
+            CallError::Refused { address: "a:1".to_owned(), refusal }
+        };
+        let cause = |code| sent_in(FORMAT_VERSION, &RequestError::from(&refused(code))).cause();
+        assert_eq!([cause(code::NOT_SERVING), cause(code::NOT_PERMITTED)], [Cause::Starting, Cause::Other]);
+        assert_eq!(&*Detail::of_status_call(&refused(code::NOT_SERVING), "other"), "waiting for a leader");
     }
 
     #[test]

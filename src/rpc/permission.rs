@@ -38,7 +38,7 @@ impl Request {
             (Self::Acquire(Acquire { set: Some(set), .. }), _) => rights.check_set(LeaseUse::Acquire, set),
             // It makes a young cluster grant nothing.
             (Self::OlderLeases(_), _) if rights.role != Role::Member && rights.leases.acquire.is_empty() => {
-                Err("may acquire no lease (AgentBuilder::permissions), so it has none of an older cluster to report"
+                Err("may acquire no lease (`permissions`, --permissions), so it has none of an older cluster to report"
                     .to_owned())
             }
             (_, Some((lease_use, scope))) => rights.check_scope(lease_use, scope),
@@ -127,7 +127,7 @@ impl Rights {
     fn check_scope(&self, lease_use: LeaseUse, scope: LeaseScope<'_>) -> Result<(), String> {
         self.check_leases(lease_use, scope).map_err(|permitted| {
             format!(
-                "may not {lease_use} {scope}; its permissions for that (AgentBuilder::permissions): {}",
+                "may not {lease_use} {scope}; its permissions for that (`permissions`, --permissions): {}",
                 user(permitted)
             )
         })

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     codec::Since,
-    types::{AgentName, Diagnostic, Mode, Name, NodeId, SetInfo, Token, limits::PAGE_MAX},
+    types::{AgentName, Mode, Name, NodeId, SetInfo, Token, limits::PAGE_MAX, user},
 };
 
 /// The metadata of all waiters in a [`NameReport`], in bytes.
@@ -147,8 +147,8 @@ pub(crate) mod unix_ms {
 impl fmt::Display for HolderInfo {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let since = self.since.format("%Y-%m-%dT%H:%M:%SZ");
-        let holder = Diagnostic::quote_if_needed(&self.agent);
-        if let Some(waiter) = self.waiter_ahead.as_ref().map(Diagnostic::quote_if_needed) {
+        let holder = user(&self.agent);
+        if let Some(waiter) = self.waiter_ahead.as_ref().map(user) {
             return write!(f, "needed first by {waiter}, which waits for a lease of {holder}");
         }
         write!(f, "held by {holder} since {since} with token {}", self.token)?;
@@ -266,7 +266,7 @@ impl RunInfo {
 
 impl fmt::Display for RunInfo {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let agent = Diagnostic::quote_if_needed(&self.agent);
+        let agent = user(&self.agent);
         let started = self.started.format("%Y-%m-%dT%H:%M:%SZ");
         match (self.duration, self.exit_code) {
             (None, _) => write!(f, "has been running on {agent} since {started}"),

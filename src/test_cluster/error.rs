@@ -64,10 +64,8 @@ impl Diagnose for TestClusterError {
             Self::NoSuchLink { index } => {
                 text!["agent {index} has no link to itself"].help("name two different agents")
             }
-            Self::Setup { detail } => text!["can't prepare a test cluster"].because(Diagnostic::new(detail)),
-            Self::NoLeader { detail } => {
-                text!["the test cluster has no leader"].because(Diagnostic::new(detail))
-            }
+            Self::Setup { detail } => text!["can't prepare a test cluster"].because(detail),
+            Self::NoLeader { detail } => text!["the test cluster has no leader"].because(detail),
             Self::ShutDown => text!["the test cluster was shut down"].help("start a new one"),
             Self::Start(error) => error.diagnostic(),
             Self::Connect(error) => error.diagnostic(),

@@ -6,7 +6,7 @@ use super::frame_codec::REQUEST_BYTES_MAX;
 use crate::types::{
     ClusterId, Diagnose, Diagnostic, NodeId,
     limits::{REFUSAL_TEXT_BYTES_MAX, REQUESTS_IN_FLIGHT_MAX},
-    set_by, setting, text, user,
+    text, user,
 };
 
 /// A handler's refusal of a request.
@@ -371,22 +371,21 @@ impl Diagnose for BindError {
                     "the worker processes of a server can share one agent: leasehold.per_host(), or \
                      local::PerHost in Rust",
                 )
-                .help(text!["stop that process, or choose another port", set_by("AgentBuilder::listen")]),
-            Self::InvalidAddress { address, detail } => {
-                text!["can't listen on ", user(address)].because(detail).help(text![
-                    "write it as host:port with an address of this machine",
-                    set_by("AgentBuilder::listen")
-                ])
-            }
-            Self::OnlyLocal { address, host, other } => {
-                text![user(address), " is {host} on this machine, so ", user(other), " can't connect to it"]
-                    .detail("some systems write the machine's own name into /etc/hosts like this")
-                    .help(text![
-                        "listen on 0.0.0.0 or on the machine's address in the network, and set the address \
-                         for others with ",
-                        setting("AgentBuilder::advertise")
-                    ])
-            }
+                .help("stop that process, or choose another port (`listen`, --listen)"),
+            Self::InvalidAddress { address, detail } => text!["can't listen on ", user(address)]
+                .because(detail)
+                .help("write it as host:port with an address of this machine (`listen`, --listen)"),
+            Self::OnlyLocal { address, host, other } => text![
+                user(address),
+                " is {host} on this machine, so ",
+                user(other),
+                " can't connect to it"
+            ]
+            .detail("some systems write the machine's own name into /etc/hosts like this")
+            .help(
+                "listen on 0.0.0.0 or on the machine's address in the network, and set the address for \
+                 others with `advertise` (--advertise)",
+            ),
             Self::NetworkInUse { address } => text!["can't listen as ", user(address)]
                 .because("another agent has this stream network")
                 .help("shut it down first, or make a network for each agent"),

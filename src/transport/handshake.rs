@@ -284,10 +284,10 @@ fn check_cluster_name(
 ) -> Result<(), HandshakeRejection> {
     let text = match (wanted.map(ClusterName::as_str), found.map(ClusterName::as_str)) {
         (Some(wanted), Some(found)) if wanted != found => format!(
-            "the agent has the cluster name {found:?}, and the caller {wanted:?}; check the address, and the name (AgentBuilder::cluster_name)"
+            "the agent has the cluster name {found:?}, and the caller {wanted:?}; check the address, and the name (`cluster_name`, --cluster-name)"
         ),
         (Some(wanted), None) if role != Role::Member => format!(
-            "the agent has no cluster name, and the caller has {wanted:?}; check the address, or give the agents that name first (AgentBuilder::cluster_name)"
+            "the agent has no cluster name, and the caller has {wanted:?}; check the address, or give the agents that name first (`cluster_name`, --cluster-name)"
         ),
         _ => return Ok(()),
     };

@@ -32,7 +32,7 @@ impl Lan {
         match *self {}
     }
 
-    pub(crate) fn trouble(&self, _: bool) -> Option<String> {
+    pub(crate) fn trouble(&self, _: bool) -> Option<crate::types::Diagnostic> {
         match *self {}
     }
 }

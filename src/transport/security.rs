@@ -62,7 +62,7 @@ impl Security {
         }
         if own.also_speaks_plaintext() {
             tracing::warn!(
-                "this process has a secret, but also talks to peers without one, so anybody who reaches the cluster can do everything; remove AgentBuilder::danger_plaintext when all have the secret"
+                "this process has a secret, but also talks to peers without one, so anybody who reaches the cluster can do everything; remove `danger_plaintext` (--danger-plaintext) when all have the secret"
             );
         }
         own
@@ -227,7 +227,7 @@ impl PeerIdentity {
     pub(crate) fn rights(&self, permissions: &Permissions) -> Result<Rights, String> {
         permissions.of_certificate(self.role, &self.name).ok_or_else(|| {
             format!(
-                "the {} {} is not among the names that are allowed; to admit it, add the name (AgentBuilder::allow, or AgentBuilder::permissions)",
+                "the {} {} is not among the names that are allowed; to admit it, add the name (`allow`, --allow-ROLE), or give it permissions (`permissions`, --permissions)",
                 self.role,
                 user(&self.name)
             )

@@ -26,14 +26,14 @@ pub(crate) use self::permissions::is_same_secret;
 pub(crate) use self::{
     cluster_name::ClusterName,
     delays::{Deadline, DelayEstimate, backoff},
-    diagnostic::{set_by, setting, text, user},
+    diagnostic::text,
     name_set::{NameSet, SetMember, is_below, roots_above},
     permissions::{LeaseScope, LeaseUse, Rights},
     sorting::{map_of, sort_by_key},
     time::{ceil_ms, floor_ms, round_to_ms},
 };
 pub use self::{
-    diagnostic::{Diagnose, Diagnostic, SettingNames},
+    diagnostic::{Diagnose, Diagnostic, user},
     id::{ClusterId, IdError, LeaseId, NodeId},
     mode::Mode,
     name::{AgentName, Name, NameError},

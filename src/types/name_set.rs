@@ -103,7 +103,7 @@ impl Diagnose for SetError {
                  characters"
             ]
             .help("give its root alone, such as \"src\" for \"src/**\""),
-            Self::Option { option, reason } => text!["{option} is not possible ", Diagnostic::new(reason)],
+            Self::Option { option, reason } => text!["{option} is not possible {reason}"],
         }
     }
 }

@@ -40,7 +40,7 @@ fn error_advises_to_replace_the_certificate_that_has_expired() {
         let error = chain(own, &[intermediate]).certificate().unwrap_err();
         assert!(matches!(error.faults[..], [TlsFault::Expired { .. }]), "{error}");
         assert_eq!(error.to_string().contains("certs issue"), own == past, "{error}");
-        assert_eq!(error.to_string().contains("); get a new intermediate"), intermediate == past, "{error}");
+        assert_eq!(error.to_string().contains("; get a new intermediate"), intermediate == past, "{error}");
     }
 }
 

@@ -49,11 +49,7 @@ macro_rules! assert_retryable {
         let (message, is_retryable) = (error.to_string(), error.is_retryable());
         let converted = Error::from(error);
         assert_eq!((is_retryable, converted.is_retryable()), ($expected, $expected), "{message}");
-        // A list of faults adds the variables of its settings.
-        assert_eq!(
-            converted.to_string().split(" (from_env reads").next(),
-            message.split(" (from_env reads").next()
-        );
+        assert_eq!(converted.to_string(), message);
         assert!(!converted.has_unknown_effect(), "{message}");
     }};
 }

@@ -52,7 +52,7 @@ async fn revoke_ends_each_lease_that_it_may_and_lists_the_others() {
     assert!(error.has_unknown_effect() && !error.is_retryable());
     let text = error.to_string();
     assert!(text.contains("Revoked: first (token") && text.contains("Still valid: wide (token"), "{text}");
-    assert!(text.contains("AgentBuilder::permissions") && !text.contains("was not revoked"), "{text}");
+    assert!(text.contains("`permissions`") && !text.contains("was not revoked"), "{text}");
     let mut holders = agent.inspect("db").await.unwrap().holders;
     holders.retain(|holder| !holder.revoked);
     assert_eq!(agents(&holders), ["wide"]);

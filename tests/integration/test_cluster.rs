@@ -344,8 +344,8 @@ fn clusters_raise_a_low_limit_of_open_files_or_name_it() {
     for (limit, size) in [(64, "3"), (40, "1")] {
         let with_hard_limit = output_of_many_clusters(&format!("ulimit -n {limit}"), size);
         assert!(
-            with_hard_limit.contains(&format!("of its {limit} open files\n"))
-                && with_hard_limit.contains("help: raise the limit (ulimit -n)"),
+            with_hard_limit.contains(&format!("of its {limit} open files | "))
+                && with_hard_limit.contains("; raise the limit (ulimit -n)"),
             "{with_hard_limit}"
         );
     }

@@ -197,10 +197,7 @@ async fn client_uses_only_permitted_leases_until_it_is_excluded() {
         // It also covers the name "orders".
         worker.lease_subtree("orders").acquire().await.unwrap_err().to_string(),
     ] {
-        assert!(
-            error.contains("the client worker may not") && error.contains("AgentBuilder::permissions"),
-            "{error}"
-        );
+        assert!(error.contains("the client worker may not") && error.contains("`permissions`"), "{error}");
     }
     assert_eq!(worker.leases("orders/", None, 10).await.unwrap().0.len(), 1);
     assert_eq!(worker.revoke("jobs", "permitted").await.unwrap().len(), 1);

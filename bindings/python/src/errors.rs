@@ -2,7 +2,7 @@
 
 use leasehold::{
     ClusterHandle, Error, Token,
-    diagnostics::{Diagnose, Diagnostic, SettingNames, find_other_total},
+    diagnostics::{Diagnose, Diagnostic, find_other_total},
     errors::{AcquireError, FenceError, InitError, LossReason, MemberError, RenewError, TransferError},
     leases::{HolderInfo, Mode, Name},
 };
@@ -40,24 +40,14 @@ pub(crate) fn import_exceptions(py: Python<'_>) {
     py.get_type::<exceptions::UnknownEffect>();
 }
 
-/// Parses a text of the library into the message of an exception: a line for each part, and settings as Python's arguments.
-#[pyfunction]
-pub(crate) fn error_message(text: &str) -> String {
-    message(Diagnostic::new(text), SettingNames::Python)
-}
-
-fn message(error: impl Diagnose, names: SettingNames) -> String {
-    error.diagnostic().with_names(names).to_lines()
-}
-
-/// How the caller of a constructor has given its settings.
-pub(crate) fn setting_names(from_env: bool) -> SettingNames {
-    if from_env { SettingNames::Variables } else { SettingNames::Python }
+/// The message of an exception has a line for each part.
+fn message(error: impl Diagnose) -> String {
+    error.diagnostic().to_lines()
 }
 
 /// Why a call has failed.
 pub(crate) enum Failure {
-    Library(Box<Error>, SettingNames),
+    Library(Box<Error>),
     /// An exception that is made when it is raised, so that making this value needs no GIL.
     Python(PyErr),
     /// The lease is lost for Python, while the library still holds it: see `lease.rs`.
@@ -70,26 +60,22 @@ pub(crate) enum Failure {
 
 impl<E: Into<Error>> From<E> for Failure {
     fn from(error: E) -> Self {
-        Self::with_names(error, SettingNames::Python)
+        Self::Library(Box::new(error.into()))
     }
 }
 
 impl Failure {
-    pub(crate) fn with_names(error: impl Into<Error>, names: SettingNames) -> Self {
-        Self::Library(Box::new(error.into()), names)
-    }
-
     /// The failure of a leave that has ended the leases of other threads or tasks, before the library could count them.
     pub(crate) fn partial_leave(error: MemberError) -> Self {
         let cause = match error {
-            MemberError::Refused { detail } => Diagnostic::new(detail),
-            MemberError::Unavailable { detail } | MemberError::Unknown { detail } => Diagnostic::new(detail),
+            MemberError::Refused { detail } => Diagnostic::of(detail),
+            MemberError::Unavailable { detail } | MemberError::Unknown { detail } => Diagnostic::of(detail),
             error => return error.into(),
         };
         let text = Diagnostic::of("leaving the cluster has failed halfway")
             .because(cause)
             .detail("the agent has given up its leases, and goes on without them");
-        Self::Python(exceptions::UnknownEffect::new_err(message(text, SettingNames::Python)))
+        Self::Python(exceptions::UnknownEffect::new_err(message(text)))
     }
 
     pub(crate) fn not_acquired(text: impl Diagnose, holder: HolderInfo) -> Self {
@@ -98,7 +84,7 @@ impl Failure {
 
     /// Names the cause, if a permit was not granted because its holders or the first waiter have another total.
     pub(crate) async fn with_other_total(self, cluster: &ClusterHandle, mode: Mode, too_late: Sleep) -> Self {
-        let (Self::Library(error, _), Mode::Permits { .. }) = (&self, mode) else { return self };
+        let (Self::Library(error), Mode::Permits { .. }) = (&self, mode) else { return self };
         let (name, failure, holder) = match &**error {
             Error::Acquire(AcquireError::Held { name, holder }) => {
                 (name, Diagnostic::of(format!("{name:?} is {holder}")), (**holder).clone())
@@ -122,29 +108,27 @@ impl Failure {
     }
 
     pub(crate) fn rejected(text: impl Diagnose) -> Self {
-        Self::Python(exceptions::Rejected::new_err(message(text, SettingNames::Python)))
+        Self::Python(exceptions::Rejected::new_err(message(text)))
     }
 
     pub(crate) fn unavailable(text: impl Diagnose) -> Self {
-        Self::Python(exceptions::Unavailable::new_err(message(text, SettingNames::Python)))
+        Self::Python(exceptions::Unavailable::new_err(message(text)))
     }
 
     pub(crate) fn of_init(error: InitError) -> Self {
         match error {
             InitError::AlreadyFormed { .. } => {
-                Self::Python(exceptions::AlreadyFormed::new_err(message(error, SettingNames::Python)))
+                Self::Python(exceptions::AlreadyFormed::new_err(message(error)))
             }
             // An agent may still form the cluster.
-            InitError::Unavailable { .. } => {
-                Self::Python(exceptions::UnknownEffect::new_err(message(error, SettingNames::Python)))
-            }
+            InitError::Unavailable { .. } => Self::Python(exceptions::UnknownEffect::new_err(message(error))),
             error => error.into(),
         }
     }
 
     pub(crate) fn into_python(self, py: Python<'_>) -> PyErr {
         match self {
-            Self::Library(error, names) => to_exception(py, *error, names),
+            Self::Library(error) => to_python(py, *error),
             Self::Python(error) => error,
             Self::Stopped { name, token, reason } => {
                 lease_lost(py, &*reason, name.as_str(), token.get(), reason_name(&reason))
@@ -154,11 +138,7 @@ impl Failure {
 }
 
 pub(crate) fn to_python(py: Python<'_>, error: Error) -> PyErr {
-    to_exception(py, error, SettingNames::Python)
-}
-
-fn to_exception(py: Python<'_>, error: Error, names: SettingNames) -> PyErr {
-    let text = message(&error, names);
+    let text = message(&error);
     match error {
         Error::Lost(loss)
         | Error::Renew(RenewError::Lost(loss))
@@ -186,16 +166,11 @@ fn to_exception(py: Python<'_>, error: Error, names: SettingNames) -> PyErr {
 
 /// A setting is wrong.
 pub(crate) fn rejected(error: impl Diagnose) -> PyErr {
-    exceptions::Rejected::new_err(message(error, SettingNames::Python))
-}
-
-/// A variable is wrong.
-pub(crate) fn rejected_variable(error: impl Diagnose) -> PyErr {
-    exceptions::Rejected::new_err(message(error, SettingNames::Variables))
+    exceptions::Rejected::new_err(message(error))
 }
 
 fn not_acquired(text: impl Diagnose, holder: HolderInfo) -> PyErr {
-    exceptions::NotAcquired::new_err((message(text, SettingNames::Python), HolderFields::from(holder)))
+    exceptions::NotAcquired::new_err((message(text), HolderFields::from(holder)))
 }
 
 pub(crate) fn cancelled() -> PyErr {
@@ -219,8 +194,7 @@ fn reason_name(reason: &LossReason) -> &'static str {
 
 fn lease_lost(py: Python<'_>, cause: impl Diagnose, name: &str, token: u64, reason: &str) -> PyErr {
     // The reason stays in the first line, also after a long name.
-    let text =
-        format!("the lease on {name:?} (token {token}) is lost: {}", message(cause, SettingNames::Python));
+    let text = format!("the lease on {name:?} (token {token}) is lost: {}", message(cause));
     // `PyErr::value` would attach to the interpreter anew, which panics while Python finalizes.
     let make = || -> PyResult<PyErr> {
         let error = py.get_type::<exceptions::LeaseLost>().call1((text.as_str(),))?;

@@ -9,7 +9,7 @@ use std::{
 
 use leasehold::{
     Agent, ClusterHandle, Token,
-    diagnostics::{Diagnostic, SettingNames},
+    diagnostics::Diagnostic,
     errors::ReadError,
     leases::{HolderInfo, LeaseRequest, Mode, Name, WaiterInfo, Waiters},
     loops::{self, TermEnd},
@@ -217,9 +217,9 @@ impl Handle {
                 }
             };
             match connection.until_closed(stopped).await {
-                Some(reason) if !connection.is_closing() => Err(Failure::rejected(
-                    Diagnostic::of("the agent has stopped").because(Diagnostic::new(reason)),
-                )),
+                Some(reason) if !connection.is_closing() => {
+                    Err(Failure::rejected(Diagnostic::of("the agent has stopped").because(reason)))
+                }
                 _ => Ok(()),
             }
         })
@@ -375,7 +375,7 @@ impl Handle {
 
     fn waiting_for(&self) -> PyResult<Option<String>> {
         let wait = self.connection()?.agent().and_then(Agent::waiting_for);
-        Ok(wait.map(|wait| SettingNames::Python.translate(&wait)))
+        Ok(wait)
     }
 
     /// The port that an agent listens on.

@@ -58,7 +58,6 @@ mod _native {
     use crate::{
         call::Call,
         closing::{close_all, finish_stops, has_leases},
-        errors::error_message,
         fence::{Admission, Fence},
         handle::{Handle, Terms},
         lease::Lease,

@@ -13,7 +13,6 @@ use std::{
     thread,
 };
 
-use leasehold::diagnostics::SettingNames;
 use pyo3::prelude::*;
 use tracing::{
     Event, Level, Metadata, Subscriber,
@@ -176,21 +175,11 @@ struct Text {
 }
 
 impl Visit for Text {
-    fn record_str(&mut self, field: &Field, value: &str) {
-        self.add(field, format_args!("{:?}", SettingNames::Python.translate_field(field.name(), value)));
-    }
-
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        self.add(field, SettingNames::Python.translate_field(field.name(), &format!("{value:?}")));
-    }
-}
-
-impl Text {
-    fn add(&mut self, field: &Field, value: impl fmt::Display) {
         // Writing to a string can't fail.
         let _ = match field.name() {
-            "message" => write!(self.message, "{value}"),
-            name => write!(self.fields, " {name}={value}"),
+            "message" => write!(self.message, "{value:?}"),
+            name => write!(self.fields, " {name}={value:?}"),
         };
     }
 }

@@ -16,7 +16,7 @@ use pyo3::{exceptions::PyValueError, prelude::*};
 use crate::{
     call::Call,
     connection::AgentOrClient,
-    errors::{Failure, rejected_variable, setting_names},
+    errors::{Failure, rejected},
     handle::{Handle, duration},
     peers::Peers,
     process::Process,
@@ -68,7 +68,7 @@ pub(crate) fn unread_agent_variables() -> Vec<String> {
 /// What the environment makes of this process.
 #[pyfunction]
 pub(crate) fn choose() -> PyResult<&'static str> {
-    Ok(match values::choose().map_err(rejected_variable)? {
+    Ok(match values::choose().map_err(rejected)? {
         Choice::Client => "client",
         Choice::Member => "member",
         Choice::LanMember => "lan_member",
@@ -79,7 +79,7 @@ pub(crate) fn choose() -> PyResult<&'static str> {
 /// Whether the environment chooses the cluster of this machine.
 #[pyfunction]
 pub(crate) fn is_local() -> PyResult<bool> {
-    values::is_local().map_err(rejected_variable)
+    values::is_local().map_err(rejected)
 }
 
 #[derive(FromPyObject)]
@@ -105,7 +105,7 @@ impl ClientSettings {
     fn builder(self, py: Python<'_>) -> PyResult<ClientBuilder> {
         let tls = self.tls.map(Tls::from);
         let builder = if self.from_env {
-            ClientBuilder::from_env().map_err(rejected_variable)?
+            ClientBuilder::from_env().map_err(rejected)?
         } else if let Some(ticket) = self.ticket {
             Client::from_ticket(ticket.read(py)?)
         } else {
@@ -135,14 +135,12 @@ impl ClientSettings {
 /// Connects a client.
 #[pyfunction]
 pub(crate) fn connect(py: Python<'_>, settings: ClientSettings) -> PyResult<Call> {
-    let names = setting_names(settings.from_env);
     let in_background = settings.in_background;
     let (process, builder) = (Process::current(py)?, settings.builder(py)?);
     process.connect_client(py, async move {
         let client =
             if in_background { builder.connect_in_background().await } else { builder.connect().await };
-        let client = client.map_err(|error| Failure::with_names(error, names));
-        client.map(|client| Handle::new(process, AgentOrClient::Client(client)))
+        Ok(Handle::new(process, AgentOrClient::Client(client?)))
     })
 }
 
@@ -158,7 +156,7 @@ pub(crate) fn connect_local(
     // Zero would allow no attempt. The library has a limit of its own.
     let within = within.filter(|seconds| *seconds > 0.0).map_or(Ok(Duration::MAX), duration)?;
     let process = Process::current(py)?;
-    let local = if like_a_fleet { Local::like_a_fleet().map_err(rejected_variable)? } else { Local::new() };
+    let local = if like_a_fleet { Local::like_a_fleet().map_err(rejected)? } else { Local::new() };
     let mut local = local.share_runtime(true);
     if let Some(program) = program {
         local = local.program(program);
@@ -180,14 +178,10 @@ pub(crate) fn connect_local(
 #[pyfunction]
 pub(crate) fn connect_per_host(py: Python<'_>, name: Option<String>, program: PathBuf) -> PyResult<Call> {
     let process = Process::current(py)?;
-    let host = PerHost::from_env()
-        .map_err(rejected_variable)?
-        .program(program)
-        .share_runtime(true)
-        .with(name, PerHost::name);
+    let host =
+        PerHost::from_env().map_err(rejected)?.program(program).share_runtime(true).with(name, PerHost::name);
     process.connect_client(py, async move {
-        let client = host.connect().await.map_err(|error| Failure::with_names(error, setting_names(true)));
-        client.map(|client| Handle::new(process, AgentOrClient::Client(client)))
+        Ok(Handle::new(process, AgentOrClient::Client(host.connect().await?)))
     })
 }
 
@@ -239,11 +233,8 @@ pub(crate) struct AgentSettings {
 impl AgentSettings {
     /// Runs with the GIL, so no thread of Python changes the environment meanwhile.
     fn builder(self, py: Python<'_>) -> PyResult<AgentBuilder> {
-        let builder = if self.from_env {
-            AgentBuilder::from_env().map_err(rejected_variable)?
-        } else {
-            AgentBuilder::default()
-        };
+        let builder =
+            if self.from_env { AgentBuilder::from_env().map_err(rejected)? } else { AgentBuilder::default() };
         Ok(self
             .peers
             .iter()
@@ -294,10 +285,8 @@ fn timing(profile: &str) -> PyResult<Timing> {
 /// Opens the port and the storage of an agent. The rest of the start continues in the background.
 #[pyfunction]
 pub(crate) fn start_agent(py: Python<'_>, settings: AgentSettings) -> PyResult<Call> {
-    let names = setting_names(settings.from_env);
     let (process, builder) = (Process::current(py)?, settings.builder(py)?);
     Call::start(py, async move {
-        let agent = builder.start_in_background().await.map_err(|error| Failure::with_names(error, names));
-        agent.map(|agent| Handle::new(process, AgentOrClient::Agent(agent)))
+        builder.start_in_background().await.map(|agent| Handle::new(process, AgentOrClient::Agent(agent)))
     })
 }

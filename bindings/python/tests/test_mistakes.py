@@ -1,4 +1,4 @@
-"""The whole text of likely mistakes. Each names the settings that its caller has."""
+"""The whole text of likely mistakes. A setting has the same name for every caller."""
 
 from __future__ import annotations
 
@@ -21,40 +21,31 @@ def message(call: Callable[[], object]) -> str:
     return str(raised.value)
 
 
-def test_agent_without_settings_names_arguments_or_variables() -> None:
+def test_agent_without_settings_names_them() -> None:
     text = (
         "2 settings are wrong\n"
         "  no address to listen on\n"
         "  the agent has no way to find its cluster\n"
         "  it has nothing to discover, and neither founders nor members to join\n"
-        "help: give one as host:port ({}); give all agents a DNS name or addresses that list them ({}) "
-        "and the number to wait for ({}), or the same founders ({})"
+        "help: give one as host:port (`listen`, --listen); give all agents a DNS name or addresses that list them "
+        "(`discover`, --discover or LEASEHOLD_DISCOVER) and the number to wait for (`expect`, --expect), "
+        "or the same founders (`founders`, --founder)"
     )
-    assert message(leasehold.Agent) == text.format("listen=", "discover=", "expect=", "founders=")
-    assert message(leasehold.Agent.from_env) == text.format(
-        "LEASEHOLD_LISTEN", "LEASEHOLD_DISCOVER", "LEASEHOLD_EXPECT", "LEASEHOLD_FOUNDER"
-    )
+    assert message(leasehold.Agent) == message(leasehold.Agent.from_env) == text
 
 
-def test_client_without_the_secret_names_what_its_constructor_reads() -> None:
+def test_client_without_the_secret_names_its_settings() -> None:
     [address] = free_addresses(1)
     text = (
-        f"can't connect to {address}: no TLS connection\n"
-        "  it doesn't have the default secret, which only processes with the same user and LEASEHOLD_LOCAL_DIR share\n"
-        "help: give this client the cluster's secret ({}), a ticket ({}), or certificates ({})"
+        f"can't connect to {address}\n"
+        "  no TLS connection: it doesn't have the default secret, which only processes with the same user and "
+        "LEASEHOLD_LOCAL_DIR share; give this client the cluster's secret (`secret`, --secret-file or "
+        "LEASEHOLD_SECRET), a ticket (`ticket`, --ticket-file or LEASEHOLD_TICKET), "
+        "or certificates (`tls`, --tls-ca, --tls-cert and --tls-key)"
     )
-    agent = leasehold.Agent(discover=address, secret=leasehold.Secret.generate())
-    try:
-        assert message(lambda: leasehold.connect(address, connect_within=PATIENCE)) == text.format(
-            "secret= or secret_file=", "ticket= or ticket_file=", "tls="
-        )
-        assert message(lambda: leasehold.Client.from_env(address, connect_within=PATIENCE)) == text.format(
-            "LEASEHOLD_SECRET",
-            "LEASEHOLD_TICKET",
-            "LEASEHOLD_TLS_CA, LEASEHOLD_TLS_CERT and LEASEHOLD_TLS_KEY",
-        )
-    finally:
-        agent.close()
+    with closing(leasehold.Agent(discover=address, secret=leasehold.Secret.generate())):
+        assert message(lambda: leasehold.connect(address, connect_within=PATIENCE)) == text
+        assert message(lambda: leasehold.Client.from_env(address, connect_within=PATIENCE)) == text
 
 
 def test_path_stays_as_it_was_typed() -> None:

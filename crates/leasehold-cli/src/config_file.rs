@@ -467,6 +467,6 @@ impl ConfigFile<'_> {
     fn explain(&self, error: &clap::Error, settings: &BTreeMap<String, Setting>) -> Option<CliError> {
         let (name, value, why) = rejected_value(error)?;
         let setting = settings.get(name).filter(|setting| setting.values.iter().any(|one| one == value))?;
-        Some(self.error(setting.line, format!("{name} can't be {value:?}")).because(Diagnostic::new(why)))
+        Some(self.error(setting.line, format!("{name} can't be {value:?}")).because(why))
     }
 }

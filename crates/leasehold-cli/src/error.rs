@@ -3,7 +3,7 @@
 use std::{io, net::ToSocketAddrs as _, process::ExitCode};
 
 use leasehold::{
-    diagnostics::{Diagnose, Diagnostic, SettingNames},
+    diagnostics::{Diagnose, Diagnostic, user},
     errors::{
         AcquireError, Cause, ConfigError, ConfigFault, ConnectError, Detail, InitError, MemberError,
         ReadError, RecoverError, RevokeError, StartError, StorageError,
@@ -54,8 +54,6 @@ pub(crate) struct CliError {
     exit_code: u8,
     diagnostic: Diagnostic,
     is_for_log: bool,
-    /// The diagnostic on one line, with flags.
-    message: String,
 }
 
 impl Diagnose for CliError {
@@ -76,7 +74,7 @@ impl CliError {
     }
 
     pub(crate) fn with_exit_code(exit_code: u8, what: impl Diagnose) -> Self {
-        Self { exit_code, diagnostic: what.diagnostic(), is_for_log: false, message: describe_error(what) }
+        Self { exit_code, diagnostic: what.diagnostic(), is_for_log: false }
     }
 
     /// See [`Diagnostic::because`].
@@ -95,7 +93,7 @@ impl CliError {
     }
 
     fn map(self, change: impl FnOnce(Diagnostic) -> Diagnostic) -> Self {
-        Self { is_for_log: self.is_for_log, ..Self::with_exit_code(self.exit_code, change(self.diagnostic)) }
+        Self { diagnostic: change(self.diagnostic), ..self }
     }
 
     /// Keeps the message on one line, because a program reads standard error.
@@ -108,25 +106,25 @@ impl CliError {
     }
 
     /// On one line.
-    pub(crate) fn message(&self) -> &str {
-        &self.message
+    pub(crate) fn message(&self) -> String {
+        self.diagnostic.to_string()
     }
 
     /// Prints the message, and returns the exit code.
     pub(crate) fn print(self) -> ExitCode {
-        print_error(&if self.is_for_log { self.message } else { error_lines(self.diagnostic) });
+        print_error(&if self.is_for_log { self.message() } else { error_lines(self.diagnostic) });
         ExitCode::from(self.exit_code)
     }
 }
 
-/// An error on one line, with flags as the names of settings.
+/// An error on one line.
 pub(crate) fn describe_error(error: impl Diagnose) -> String {
-    error.diagnostic().with_names(SettingNames::Flags).to_string()
+    error.diagnostic().to_string()
 }
 
 /// The same with a line for each part.
 pub(crate) fn error_lines(error: impl Diagnose) -> String {
-    error.diagnostic().with_names(SettingNames::Flags).to_lines()
+    error.diagnostic().to_lines()
 }
 
 /// Prints a message on standard error. Waits a moment for that, so that it comes before later lines on standard output.
@@ -211,7 +209,7 @@ impl From<ReadError> for CliError {
         match error {
             ReadError::Name(_) => Self::usage(error),
             ReadError::Unavailable { detail } => {
-                let failure = Diagnostic::of("no up-to-date answer").because(Diagnostic::new(&detail));
+                let failure = Diagnostic::of("no up-to-date answer").because(&detail);
                 Self::new(with_status_remedy(failure, &detail).or_help("see `leasehold status`"))
             }
             error => Self::new(error),
@@ -239,7 +237,7 @@ impl From<AcquireError> for CliError {
                 NOT_ACQUIRED,
                 format!(
                     "the lease of {} on {name:?} expired, and its lock delay of {delay:?} keeps others out",
-                    Diagnostic::quote_if_needed(agent)
+                    user(agent)
                 ),
             )
             .help(ADVICE),

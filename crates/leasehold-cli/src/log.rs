@@ -1,11 +1,8 @@
 //! The log of `agent`, on standard error.
 
-mod fields;
-
 use std::{io, str::FromStr as _};
 
 use chrono::SecondsFormat;
-use leasehold::diagnostics::SettingNames;
 use serde_json::json;
 use tracing_subscriber::{
     filter::{LevelFilter, Targets},
@@ -14,7 +11,6 @@ use tracing_subscriber::{
     util::SubscriberInitExt as _,
 };
 
-use self::fields::{TranslatedFields, translate_json};
 use crate::{
     args::LogFormat,
     output, runtime,
@@ -48,22 +44,12 @@ pub(crate) fn init(format: LogFormat) {
         LogFormat::Json => drop_notice_as_json,
     });
     // The subscriber would write its own errors directly, and could block.
-    let to_standard_error = |line: fn(&[u8]) -> String| {
-        move || LineWriter(move |record: &[u8]| standard_error::write(Kind::Message, line(record)))
-    };
-    let lines = fmt::layer().log_internal_errors(false);
+    let write = |record: &[u8]| standard_error::write(Kind::Message, one_line(record));
+    let lines = fmt::layer().with_writer(move || LineWriter(write)).log_internal_errors(false);
     let log = tracing_subscriber::registry().with(filter);
     match format {
-        LogFormat::Text => {
-            let lines = lines
-                .with_ansi(output::use_colour(&io::stderr()))
-                .fmt_fields(TranslatedFields(SettingNames::Flags));
-            log.with(lines.with_writer(to_standard_error(one_line))).init();
-        }
-        LogFormat::Json => {
-            let line = |record: &[u8]| translate_json(one_line(record), SettingNames::Flags);
-            log.with(lines.json().with_writer(to_standard_error(line))).init();
-        }
+        LogFormat::Text => log.with(lines.with_ansi(output::use_colour(&io::stderr()))).init(),
+        LogFormat::Json => log.with(lines.json()).init(),
     }
     warn_of(mistake);
 }
@@ -75,26 +61,17 @@ pub(crate) fn init_for_jobs(write: impl Fn(&str) + Clone + Send + Sync + 'static
     let write = move |record: &[u8]| write(one_line(record).trim());
     let lines = fmt::layer().with_writer(move || LineWriter(write.clone())).log_internal_errors(false);
     let lines = lines.without_time().with_level(false).with_target(false).with_ansi(false);
-    tracing_subscriber::registry()
-        .with(filter)
-        .with(lines.fmt_fields(TranslatedFields(SettingNames::Flags)))
-        .init();
+    tracing_subscriber::registry().with(filter).with(lines).init();
 }
 
-/// Turns the log on, and gives each line to this function instead. A line begins with its level, and names variables.
+/// Turns the log on, and gives each line to this function instead. A line begins with its level.
 pub(crate) fn init_with(write: impl Fn(&str) + Clone + Send + Sync + 'static) {
     let (filter, mistake) = filter();
     let write = move |record: &[u8]| write(&one_line(record));
     let lines = fmt::layer().with_writer(move || LineWriter(write.clone())).log_internal_errors(false);
     tracing_subscriber::registry()
         .with(filter)
-        .with(
-            lines
-                .without_time()
-                .with_target(false)
-                .with_ansi(false)
-                .fmt_fields(TranslatedFields(SettingNames::Variables)),
-        )
+        .with(lines.without_time().with_target(false).with_ansi(false))
         .init();
     warn_of(mistake);
 }

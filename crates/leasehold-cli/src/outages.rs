@@ -37,7 +37,7 @@ pub(crate) async fn report_outages(client: &Client, report: impl Fn(Diagnostic))
 
 async fn find_cause(client: &Client) -> Diagnostic {
     if let Some(expiry) = client.expired_credentials() {
-        return Diagnostic::new(expiry);
+        return Diagnostic::of(expiry);
     }
     match runtime::timeout(STATUS_TIMEOUT, client.status()).await {
         Some(Ok(status)) if status.has_quorum => Diagnostic::of("it has a majority, but answers slowly")

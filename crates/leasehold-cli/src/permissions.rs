@@ -6,7 +6,7 @@ mod files;
 use std::{os::unix::fs::FileTypeExt as _, path::Path};
 
 use leasehold::{
-    diagnostics::{Diagnose as _, Diagnostic},
+    diagnostics::{Diagnose as _, Diagnostic, user},
     http::values::{TOKEN_BYTES_MIN, parse_bearer_token},
     leases::look_alike,
     members::AgentName,
@@ -61,8 +61,7 @@ pub(crate) fn load(args: &AgentArgs, files: &mut Files) -> Result<Permissions, C
 }
 
 fn read_file(path: &Path, files: &mut Files) -> Result<Permissions, CliError> {
-    // The error may go into the log, whose lines are parsed.
-    let quoted_path = Diagnostic::quote_if_needed(path.display());
+    let quoted_path = user(path.display());
     let error = |detail: Diagnostic| {
         CliError::usage(format!("{quoted_path}, given by --permissions")).because(detail)
     };

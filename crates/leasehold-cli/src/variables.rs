@@ -6,10 +6,7 @@
 use std::ffi::{OsStr, OsString};
 
 use clap::{Arg, ArgAction, ArgMatches, parser::ValueSource};
-use leasehold::{
-    diagnostics::Diagnostic,
-    environment::values::{describe_empty_quotes, parse_switch, refuse_misspelt_variables},
-};
+use leasehold::environment::values::{describe_empty_quotes, parse_switch, refuse_misspelt_variables};
 
 use crate::{config_file::conflict, credentials, error::CliError};
 
@@ -137,7 +134,7 @@ pub(crate) fn refuse_misspelt(
 
 /// The error for a variable whose value can't be read.
 pub(crate) fn wrong_value(variable: &OsStr, value: &str, why: String) -> CliError {
-    CliError::usage(format!("{} can't be {value:?}", variable.display())).because(Diagnostic::new(why))
+    CliError::usage(format!("{} can't be {value:?}", variable.display())).because(why)
 }
 
 /// The error for two settings that exclude each other, if neither takes precedence.

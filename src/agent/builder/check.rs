@@ -305,8 +305,8 @@ impl AgentBuilder {
             }
             Some(_) if !self.learner_only && (self.leaves_on_stop || !self.backends.is_durable()) => {
                 tracing::warn!(
-                    "AgentBuilder::voters_min can't keep the vote of this agent over a stop; give the agent a data \
-                 directory, and no AgentBuilder::leave_on_stop"
+                    "`voters_min` (--voters-min) can't keep the vote of this agent over a stop; give the agent a data \
+                     directory, and no `leave_on_stop` (--leave-on-stop)"
                 )
             }
             _ => {}

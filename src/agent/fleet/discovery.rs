@@ -265,7 +265,7 @@ impl Resolver {
                 names = ?self.discovery.names,
                 addresses,
                 "each answer of the name service has only some of the agents; so it is only probable that new agents notice a \
-                 cluster which they can't reach, and form no second one; to be certain, leave out AgentBuilder::expect, and form the cluster \
+                 cluster which they can't reach, and form no second one; to be certain, leave out `expect` (--expect), and form the cluster \
                  with `leasehold init`"
             );
         }

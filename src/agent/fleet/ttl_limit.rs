@@ -56,7 +56,7 @@ impl TtlLimit {
             }
             Verdict::Above(limit) => Err(RequestError::Refused(format!(
                 "a ttl of {ttl:?} is too long: the longest in this cluster is {limit:?}; request a shorter one, which is \
-                 renewed as long as you need it, or give all agents a longer limit (AgentBuilder::ttl_max)"
+                 renewed as long as you need it, or give all agents a longer limit (`ttl_max`, --ttl-max)"
             ))),
         }
     }
@@ -84,7 +84,7 @@ impl TtlLimit {
                 ?ttl,
                 ?new_cluster_waits,
                 "this lease is exposed: if all agents lose their data, a new cluster can grant it again \
-                 while its holder is cut off; give all agents a limit that is also waited out (AgentBuilder::ttl_max)"
+                 while its holder is cut off; give all agents a limit that is also waited out (`ttl_max`, --ttl-max)"
             );
         }
     }

@@ -11,7 +11,8 @@ use super::belonging::{
 use crate::{
     agent::{membership::address_check::suspect_nat, progress_log::Advice},
     error::StartError,
-    types::{ClusterId, Diagnose, Diagnostic, map_of, set_by, setting, text, user},
+    transport::{CallError, NotSentReason},
+    types::{ClusterId, Diagnose, Diagnostic, map_of, text, user},
 };
 
 /// The most stray agents that a remedy names. The details of the wait have all of their hosts.
@@ -52,7 +53,7 @@ fn advise(reason: &WaitFor) -> Advice {
         WaitFor::Network => Advice::passing("waiting some seconds for a network, on which there may be a cluster"),
         WaitFor::RouteToPeer { listen } => Advice::new(
             text!["waiting for a route to a peer, which shows the address of this agent; it listens on {listen}"],
-            text!["connect this machine to a network, or give the agent its address", set_by("AgentBuilder::advertise")],
+            text!["connect this machine to a network, or give the agent its address (`advertise`, --advertise)"],
         ),
         WaitFor::OwnAddressInList { list, listen, may_be_cached, has_vote } => {
             list_this_agent(list, listen, *may_be_cached, *has_vote)
@@ -91,8 +92,8 @@ fn advise(reason: &WaitFor) -> Advice {
         WaitFor::AnswersForOnlyVoter => Advice::new(
             "this agent is the only voter of its cluster, and waits for the agents in its list, which may have another one",
             text![
-                "start them, or let this agent reach them; if its cluster has rightly shrunk to this agent, shorten the list",
-                set_by("AgentBuilder::discover")
+                "start them, or let this agent reach them; if its cluster has rightly shrunk to this agent, \
+                 shorten the list (`discover`, --discover)"
             ],
         ),
 
@@ -104,9 +105,8 @@ fn advise(reason: &WaitFor) -> Advice {
         WaitFor::Witnesses => Advice::new(
             "waiting for more agents to show which cluster is that of this fleet",
             text![
-                "start the silent agents, or take them out of the name; with the same ",
-                setting("AgentBuilder::cluster_name"),
-                ", agents need no witnesses"
+                "start the silent agents, or take them out of the name; with the same \
+                 `cluster_name` (--cluster-name), agents need no witnesses"
             ],
         ),
         WaitFor::LeaderOfOneOfSeveral(strays) => Advice::new("waiting for a leader of one of several clusters", stop_strays(strays)),
@@ -126,30 +126,28 @@ fn advise(reason: &WaitFor) -> Advice {
             beside.as_ref().map_or_else(|| FOR_A_CLUSTER.diagnostic(), |reason| advise(reason).what),
             text![
                 "a member of an existing cluster calls this agent, so form no new one; if that is this fleet's \
-                 cluster, let this agent reach its members, list them, and give all the same ",
-                setting("AgentBuilder::cluster_name")
+                 cluster, let this agent reach its members, list them, and give all the same \
+                 `cluster_name` (--cluster-name)"
             ],
         ),
         WaitFor::WholeRound => Advice::passing("asking the remaining agents for a cluster"),
         WaitFor::WholeAnswer => Advice::new(
             "waiting for an answer of the name service about both IPv4 and IPv6, because a cluster may run at either",
             text![
-                "repair the name server, which must also answer when a name has no such record; or list addresses",
-                set_by("AgentBuilder::discover")
+                "repair the name server, which must also answer when a name has no such record; or list addresses \
+                 (`discover`, --discover)"
             ],
         ),
         WaitFor::ListedAgents => Advice::new(
             "waiting for the agents that discovery lists",
             text![
-                "start them, or take them out of the list",
-                set_by("AgentBuilder::discover"),
-                ": a cluster forms only with all of them; a listed pod or host may have no agent, such as a job \
-                 with the same label"
+                "start them, or take them out of the list (`discover`, --discover): a cluster forms only with all \
+                 of them; a listed pod or host may have no agent, such as a job with the same label"
             ],
         ),
         WaitFor::ExpectedAgents { found, expect } => Advice::new(
             text!["waiting for more agents: discovery lists {found} of the {expect} that are expected"],
-            text!["start more of them, or expect fewer", set_by("AgentBuilder::expect")],
+            text!["start more of them, or expect fewer (`expect`, --expect)"],
         )
         .ordinary(),
         WaitFor::SteadyListing(time) => Advice::passing(text!["waiting until discovery has listed no new agent for {time:?}"]),
@@ -157,7 +155,7 @@ fn advise(reason: &WaitFor) -> Advice {
         WaitFor::OtherCoordinator => Advice::new("waiting for another agent that forms the cluster", SEE_ITS_LOG).ordinary(),
         WaitFor::Command => Advice::new(
             FOR_A_COMMAND,
-            text!["if there is no cluster yet, run that command once, or start the agents with ", setting("AgentBuilder::expect")],
+            text!["if there is no cluster yet, run that command once, or start the agents with `expect` (--expect)"],
         )
         .ordinary(),
         WaitFor::CommandWithHints => Advice::new(
@@ -206,19 +204,14 @@ fn advise(reason: &WaitFor) -> Advice {
 fn list_this_agent(list: &str, listen: &str, may_be_cached: bool, has_vote: bool) -> Advice {
     let what = text!["waiting until {list} lists this agent, which listens on {listen}"];
     let mut remedy = text![
-        "add its address to the list",
-        set_by("AgentBuilder::discover"),
-        "; a name must list agents that aren't ready yet, each with its own address (in Kubernetes: a headless \
-         service with publishNotReadyAddresses)"
+        "add its address to the list (`discover`, --discover); a name must list agents that aren't ready yet, \
+         each with its own address (in Kubernetes: a headless service with publishNotReadyAddresses)"
     ];
     // A voter would keep its vote.
     if !has_vote {
         remedy = text![
             remedy,
-            "; an agent that is never listed needs ",
-            setting("AgentBuilder::learner_only"),
-            " and ",
-            setting("AgentBuilder::advertise")
+            "; an agent that is never listed needs `learner_only` (--learner-only) and `advertise` (--advertise)"
         ];
     }
     if !may_be_cached {
@@ -233,17 +226,13 @@ fn list_all_candidates(list: &[String], has_vote: bool) -> Advice {
     let own = if list.is_empty() { text!["only hints"] } else { name_entries(list) };
     let what = text!["waiting until every list has every agent that may vote; this agent has ", own];
     let remedy = text![
-        "an unlisted voter could go on beside a new cluster, so give every agent the same list with all of them",
-        set_by("AgentBuilder::discover"),
-        ", and restart them in turn; stop an agent before you take it off the lists"
+        "an unlisted voter could go on beside a new cluster, so give every agent the same list with all of them \
+         (`discover`, --discover), and restart them in turn; stop an agent before you take it off the lists"
     ];
     if has_vote {
         return Advice::new(what, remedy);
     }
-    Advice::new(
-        what,
-        text![remedy, "; an agent that is never listed needs ", setting("AgentBuilder::learner_only")],
-    )
+    Advice::new(what, text![remedy, "; an agent that is never listed needs `learner_only` (--learner-only)"])
 }
 
 fn name_entries(list: &[String]) -> Diagnostic {
@@ -256,10 +245,8 @@ fn choose_one_storage(in_memory: bool) -> Advice {
     Advice::new(
         text!["waiting until all agents that may vote have data directories, or none has; this agent {own}"],
         text![
-            "give all of them one",
-            set_by("AgentBuilder::data_dir"),
-            " or none, or start those of the other kind with ",
-            setting("AgentBuilder::learner_only")
+            "give all of them one (`data_dir`, --data-dir) or none, or start those of the other kind with \
+             `learner_only` (--learner-only)"
         ],
     )
 }
@@ -299,10 +286,24 @@ fn stop_strays(strays: &[Stray]) -> Diagnostic {
     ]
 }
 
+impl Hindrance {
+    pub(crate) fn of_call(error: &CallError) -> Self {
+        let failure = Diagnostic::of(error.reason());
+        let has_answered = match error {
+            CallError::NotSent { reason: NotSentReason::Handshake { .. }, .. } => true,
+            CallError::NotSent { .. } => error.is_refusal(),
+            _ => false,
+        };
+
+        // The reason says what to do. The remedy of the wait is meant for silent agents, and would mislead.
+        Self::Failed(if has_answered { failure.help("correct that first") } else { failure })
+    }
+}
+
 impl Diagnose for Hindrance {
     fn diagnostic(&self) -> Diagnostic {
         match self {
-            Self::Failed(line) => Diagnostic::new(line),
+            Self::Failed(failure) => failure.clone(),
 
             Self::Running => text!["running"],
             Self::OtherAgent { name } => text!["it is ", user(name)],
@@ -314,19 +315,16 @@ impl Diagnose for Hindrance {
             Self::LaterGeneration => {
                 let remedy = text![
                     "if that was a rehearsal or a mistake, stop it, and start a majority of the real voters; \
-                     otherwise add its address to this agent's ",
-                    setting("AgentBuilder::discover")
+                     otherwise add its address to this agent's `discover` (--discover)"
                 ];
                 text!["it belongs to a later generation of this cluster, which a disaster recovery has made"]
                     .help(remedy)
             }
             Self::OtherFleet => text!["it is of another fleet, whose discovery doesn't list this agent"]
-                .help(text![
-                    "if it is the same fleet, give all agents the same ",
-                    setting("AgentBuilder::discover"),
-                    " or ",
-                    setting("AgentBuilder::cluster_name")
-                ]),
+                .help(
+                    "if it is the same fleet, give all agents the same `discover` (--discover) or \
+                     `cluster_name` (--cluster-name)",
+                ),
             Self::OtherClusterName => text!["it doesn't have the cluster name of this agent"],
 
             Self::ThisAgentIsUnlisted => text!["discovery doesn't list this agent"],
@@ -347,20 +345,18 @@ impl Diagnose for Hindrance {
             }
             Self::OtherStorage { in_memory: true } => text!["it is in memory"],
             Self::OtherStorage { in_memory: false } => text!["it has a data directory"],
-            Self::NoExpectedNumber => text!["it expects no number of agents"].help(text![
-                "start it with ",
-                setting("AgentBuilder::expect"),
-                ", too"
-            ]),
+            Self::NoExpectedNumber => {
+                text!["it expects no number of agents"].help("start it with `expect` (--expect), too")
+            }
             Self::LoopbackAddress(address) => {
                 text!["it has the address {address}, which only its own machine can reach"]
-                    .help(text!["give it ", setting("AgentBuilder::advertise")])
+                    .help("give it `advertise` (--advertise)")
             }
             Self::DuplicateName(name) => {
                 text!["another agent has its name ", user(name), ", too"].help("give each one its own")
             }
             Self::OtherTiming { difference } => text!["it has another timing ({difference})"]
-                .help(text!["give all agents the same", set_by("AgentBuilder::timing")]),
+                .help("give all agents the same (`profile`, --profile)"),
 
             Self::Starting => text!["it is starting, or discovery doesn't show it its own address yet"],
             Self::NotReadyToForm => {
@@ -387,9 +383,9 @@ impl StartRefusal {
             }
             Self::OnlyVoter { own, hosts } => {
                 let remedy = text![
-                    "to join, stop the holders of this agent's leases, and start it with an empty data directory; to \
-                     keep its own cluster, take each cluster out of the list of the other",
-                    set_by("AgentBuilder::discover")
+                    "to join, stop the holders of this agent's leases, and start it with an empty data directory; \
+                     to keep its own cluster, take each cluster out of the list of the other \
+                     (`discover`, --discover)"
                 ];
                 text!["its data directory belongs to another cluster ({own}), of which it is the only voter"]
                     .detail(text![
@@ -399,10 +395,9 @@ impl StartRefusal {
             }
             Self::Trial { own, hosts } => {
                 let remedy = text![
-                    "to join, stop the holders of this agent's leases, and start it without its data, and with the list of \
-                     that cluster",
-                    set_by("AgentBuilder::discover"),
-                    "; to keep its own cluster, take it out of that list"
+                    "to join, stop the holders of this agent's leases, and start it without its data, and with \
+                     the list of that cluster (`discover`, --discover); to keep its own cluster, take it out of \
+                     that list"
                 ];
                 text!["that cluster works and lists this agent, which has formed another one ({own}) from a shorter list"]
                     .detail(text!["it answers at {hosts:?}, and both would grant the same names"])
@@ -437,7 +432,7 @@ impl Notice {
                  other, so both go on"
             ]
             .detail("one stale address in a list would end the older one")
-            .help(text!["give each fleet its own secret or ", setting("AgentBuilder::cluster_name")]),
+            .help("give each fleet its own secret or `cluster_name` (--cluster-name)"),
         }
     }
 }

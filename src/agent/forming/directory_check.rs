@@ -247,8 +247,8 @@ impl DirectoryCheck {
                     }
                     answers.failures.insert(address, Hindrance::LaterGeneration);
                 }
-                Ok(Err(reason)) => drop(answers.failures.insert(address, Hindrance::Failed(reason))),
-                Err(error) => drop(answers.failures.insert(address, Hindrance::Failed(error.reason()))),
+                Ok(Err(reason)) => drop(answers.failures.insert(address, Hindrance::failed(reason))),
+                Err(error) => drop(answers.failures.insert(address, Hindrance::of_call(&error))),
             }
         };
         let mut all = pin!(futures_util::future::join_all(addresses.clone().into_iter().map(ask)));

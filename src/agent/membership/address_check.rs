@@ -40,7 +40,7 @@ pub(crate) async fn check_new_address(
     let is_loopback = kind == AddressKind::HostAndPort && loopback::is_loopback(address);
     if let Some(remote) = is_loopback.then(|| loopback::find_remote(others)).flatten() {
         return Err(rejected(format!(
-            "the member at {remote} is on another machine, and can't reach this agent at {}; advertise an address that it can use (AgentBuilder::advertise)",
+            "the member at {remote} is on another machine, and can't reach this agent at {}; advertise an address that it can use (`advertise`, --advertise)",
             user(address)
         )));
     }
@@ -61,7 +61,7 @@ pub(crate) async fn check_new_address(
         }
         Err(error) => {
             return Err(rejected(format!(
-                "no connection to this agent at its address {} ({}); advertise one that others can use (AgentBuilder::advertise); {BEHIND_NAT}",
+                "no connection to this agent at its address {} ({}); advertise one that others can use (`advertise`, --advertise); {BEHIND_NAT}",
                 user(address),
                 error.reason()
             )));

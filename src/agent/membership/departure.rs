@@ -216,7 +216,7 @@ async fn warn_of_lost_majority(context: &NodeContext, router: &Router) {
         tracing::warn!(
             ?stopped,
             "this stop takes the majority away: the other agents grant nothing until one of these voters starts again with its data \
-             directory; to shrink the cluster for good, use `leasehold leave` or AgentBuilder::leave_on_stop"
+             directory; to shrink the cluster for good, use `leasehold leave` or `leave_on_stop` (--leave-on-stop)"
         );
     }
 }

@@ -405,7 +405,7 @@ impl MembershipManager {
             let (voters, voters_max) = (view.count_voters(), manager.policy.voters_max);
             if voters >= voters_max {
                 return refused(format!(
-                    "the cluster has {voters} voters, and the leader allows {voters_max} (AgentBuilder::voters_max); let one of them leave first"
+                    "the cluster has {voters} voters, and the leader allows {voters_max} (`voters_max`, --voters-max); let one of them leave first"
                 ));
             }
             let cluster = view.cluster_view(&manager);

@@ -336,14 +336,14 @@ impl Registration {
                         let prospect = if member.voter { Prospect::Votes } else { Prospect::Unknown };
                         self.add_registrar(registrars, member.address, prospect);
                     }
-                    Hindrance::Failed(error.to_string())
+                    Hindrance::failed(error.to_string())
                 }
-                Ok(Err(error)) => Hindrance::Failed(error.to_string()),
+                Ok(Err(error)) => Hindrance::failed(error.to_string()),
                 Err(error) => {
                     // Only an agent without a log can afford to wait, because it holds no lease.
                     let is_late = self.transport.handshake_state(&address).is_open();
                     if is_late && membership.members.is_empty() && registrars.take_handshake_wait(&address) {
-                        pass.failures.insert(address, Hindrance::Failed(error.reason()));
+                        pass.failures.insert(address, Hindrance::of_call(&error));
                         break;
                     }
 
@@ -351,7 +351,7 @@ impl Registration {
                     if !error.is_refusal() {
                         self.live.belonging.handle_silence(&address);
                     }
-                    Hindrance::Failed(error.reason())
+                    Hindrance::of_call(&error)
                 }
             };
             pass.failures.insert(address, failure);

@@ -24,8 +24,8 @@ use crate::{
 
 /// The refusal of a job without a slot that accepts no repeats. Only clients of release 0.2.0 get it, which know that option.
 const FORGETS_RUNS: &str = "a restart of the agents could make this job run twice in a period: most voters have no data \
-    directory, so the cluster can forget its runs; give the agents data directories (AgentBuilder::data_dir), or accept \
-    a repeated run (LeaseRequest::accept_repeats)";
+    directory, so the cluster can forget its runs; give the agents data directories (`data_dir`, --data-dir), or accept \
+    a repeated run (`accept_repeats`, --accept-repeats)";
 
 /// See the module's documentation.
 pub(crate) struct LeaderHandler {
@@ -108,8 +108,8 @@ impl LeaderHandler {
                                 )
                             }
                             None => self.transport.connection_failure(&member.address).map(|failure| {
-                                Diagnostic::new(failure)
-                                    .or_help("check that the agent runs, and the network to it")
+                                Diagnostic::of(failure)
+                                    .help("check that the agent runs, and the network to it")
                                     .to_string()
                             }),
                         };

@@ -109,7 +109,7 @@ impl Router {
         let reading = self.replica.read();
         let denial = match reading.table().set_with_token(*token) {
             Some(set) if set.covers(name.as_str()) && rights.check_set(LeaseUse::Revoke, set).is_err() => {
-                "covers more names, and the caller may not revoke all of them; ask for the permission (AgentBuilder::permissions)"
+                "covers more names, and the caller may not revoke all of them; ask for the permission (`permissions`, --permissions)"
             }
             // It could be that of a set by the time at which the request is applied.
             None if reading.table().last_token() < Some(*token) => {

@@ -35,7 +35,7 @@ use super::{
 use crate::{
     error::StartError,
     raft::Consensus,
-    rpc::{Detail, InitReply, RequestError},
+    rpc::{InitReply, RequestError},
     runtime::{self, BoxFuture, Either, Tasks, watch},
     storage::{IdentityStore, Journal, RecoveredState},
     transport::{LocalIdentity, Transport},
@@ -97,7 +97,7 @@ impl StartHandle {
 
     /// What a caller is told while the agent has no cluster.
     pub(super) fn refusal(&self) -> String {
-        Detail::still_starting(self.progress.summary()).to_string()
+        self.progress.summary()
     }
 
     /// Empty with only hints.

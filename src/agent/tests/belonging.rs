@@ -18,7 +18,7 @@ use crate::{
         kinship::{View, fleet_names},
         newcomer::{Decision, Newcomer},
         protocol::{Action, Event, Loss, Meeting, Question, RollCall, RunningNode, StoredCluster},
-        reasons::{Hindrance, Wait, failed},
+        reasons::{Hindrance, Wait},
         round::{ListKind, Listing, Round, Settling},
         succession::OwnCluster,
         voters::{Sightings, Voters},
@@ -93,7 +93,7 @@ impl Scene {
             Round { listing, hosts: hosts.clone(), own_hosts: vec!["a".to_owned()], ..Round::default() };
         for (host, word) in words {
             match word {
-                "-" => drop(round.silent.insert(host.into(), "silent".to_owned())),
+                "-" => drop(round.silent.insert(host.into(), Hindrance::failed("silent"))),
                 word => drop(round.agents.insert(host.into(), agent(host, word))),
             }
         }
@@ -427,7 +427,7 @@ fn cluster_in_memory_is_lost_when_most_voters_are_replaced_or_unlisted() {
 fn with_hints(words: &str) -> Scene {
     let mut scene = Scene::drawn(words);
     scene.round.listing = Listing { list: ListKind::Hints, ..Listing::default() };
-    scene.round.useless_hints = failed(&std::mem::take(&mut scene.round.silent));
+    scene.round.useless_hints = std::mem::take(&mut scene.round.silent);
     for agent in scene.round.agents.values_mut().chain([&mut scene.own]) {
         agent.discover = fleet_names(&[], Some(&ClusterName::new("chat").unwrap()));
         (agent.expect, agent.listed) = (None, Some(Vec::new()));

@@ -5,6 +5,7 @@ use std::time::Duration;
 use crate::{
     agent::forming::belonging::{
         kinship::View,
+        reasons::Hindrance,
         rollout::RolloutGate,
         round::{ListKind, Round},
     },
@@ -53,7 +54,7 @@ fn round(hosts: &str) -> Round {
             'i' => round.own_hosts.push(host),
             'n' => drop(round.agents.insert(host, agent(None))),
             'm' | 'L' => drop(round.agents.insert(host, agent(Some(kind == 'L')))),
-            'r' | '-' => drop(round.silent.insert(host, String::new())),
+            'r' | '-' => drop(round.silent.insert(host, Hindrance::failed("silent"))),
             _ => round.unasked += 1,
         }
     }

@@ -11,6 +11,7 @@ use crate::{
         Belonging, Rules,
         contacts::{Contacts, Hints},
         protocol::{Event, LeaderContact, Meeting, RollCall, RunningNode},
+        reasons::Hindrance,
         round::{ListKind, Listing},
         round_calls::{Members, Situation},
         succession::OwnCluster,
@@ -99,8 +100,8 @@ impl Fleet {
         self.peers.get_mut(&number).unwrap()
     }
 
-    fn introduction(&self, number: u64) -> Result<Introduction, String> {
-        let peer = self.peers.get(&number).ok_or("silent")?;
+    fn introduction(&self, number: u64) -> Result<Introduction, Hindrance> {
+        let peer = self.peers.get(&number).ok_or_else(|| Hindrance::failed("silent"))?;
         Ok(Introduction {
             node: NodeId::from_bits(1 + number),
             member: Member { agent: host(number), addr: host(number), ..Member::default() },
@@ -157,7 +158,7 @@ impl Fleet {
         let mut asked: Vec<u64> = calls.hosts.iter().map(|host| host.parse().unwrap()).collect();
         let late = &calls.hosts & &self.late;
         let answer = |other: &u64| match late.contains(&host(*other)) {
-            true => Err("late".to_owned()),
+            true => Err(Hindrance::failed("late")),
             false => self.introduction(*other),
         };
         let answers = asked.iter().map(answer).collect();

@@ -85,13 +85,10 @@ impl Diagnose for ShardError {
                  leases have ended",
             ),
             Self::Refused { group, detail } => {
-                text!["can't work in {group:?}, because a request was refused"]
-                    .because(Diagnostic::new(detail))
+                text!["can't work in {group:?}, because a request was refused"].because(detail)
             }
-            Self::Stopped { detail } => {
-                text!["the agent or client of this worker has stopped (", Diagnostic::unsplit(detail), ")"]
-                    .help("start it again, then join again")
-            }
+            Self::Stopped { detail } => text!["the agent or client of this worker has stopped ({detail})"]
+                .help("start it again, then join again"),
         }
     }
 }

@@ -19,7 +19,7 @@ use crate::{
         testing::{open_journal, read_all, write_all},
     },
     transport,
-    types::{ClusterId, Diagnostic, LeaseId, SettingNames},
+    types::{ClusterId, LeaseId},
     write_lease,
 };
 pub use crate::{agent::every_cluster::check_planner_on_every_cluster, state_machine::bench::TableBench};
@@ -83,7 +83,6 @@ fn snapshots(bytes: &[u8]) {
 /// The formats that have a parser of their own, instead of the codec.
 fn texts(bytes: &[u8]) {
     match bytes.split_first() {
-        Some((0, rest)) => error_line(&String::from_utf8_lossy(rest)),
         Some((1, rest)) => ids(&String::from_utf8_lossy(rest)),
         Some((2, rest)) => lease::fuzz::worker_metadata(rest),
         #[cfg(feature = "object_store-0_14")]
@@ -99,14 +98,6 @@ fn texts(bytes: &[u8]) {
         Some((9, rest)) => crate::http::fuzz::request_part(rest),
         Some((10, rest)) => crate::will::fuzz::will_file(rest),
         _ => {}
-    }
-}
-
-/// Any line that a peer sends as its error can be parsed, translated and shown.
-fn error_line(line: &str) {
-    let _ = Diagnostic::new(line).to_string();
-    for names in [SettingNames::Flags, SettingNames::Variables, SettingNames::Python] {
-        let _ = names.translate(line);
     }
 }
 

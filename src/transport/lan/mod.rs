@@ -45,6 +45,7 @@ use super::{Security, Tls};
 use crate::{
     config::{ConfigFault, Peers},
     runtime::{self, Either, Stopwatch, Tasks, lock},
+    types::{Diagnostic, text},
 };
 
 /// How often the interfaces and the secret are compared with those of the announcement.
@@ -135,29 +136,28 @@ impl Lan {
     }
 
     /// Why hints of other agents may be missing, and what to do. `None` if there is one, and mDNS works on all interfaces.
-    pub(crate) fn trouble(&self, is_client: bool) -> Option<String> {
+    pub(crate) fn trouble(&self, is_client: bool) -> Option<Diagnostic> {
         let findings = lock(&self.shared.findings);
         let instead = if is_client {
-            "give the addresses of agents (ClientBuilder::agents)"
+            "give the addresses of agents (`agents`, --connect)"
         } else {
-            "give a DNS name or the addresses of all agents (AgentBuilder::discover)"
+            "give a DNS name or the addresses of all agents (`discover`, --discover)"
         };
         Some(match &findings.fault {
-            Some(InterfaceFault { cause, remedy }) => format!("{cause}; {}", remedy.unwrap_or(instead)),
+            Some(InterfaceFault { cause, remedy }) => text![cause].help(remedy.unwrap_or(instead)),
             None if findings.has_other_agent => return None,
-            None if findings.is_offline => format!("{NO_LINK}; connect this machine, or {instead}"),
+            None if findings.is_offline => text![NO_LINK].help(text!["connect this machine, or {instead}"]),
             None if is_client && findings.has_other_fleet => {
-                format!(
-                    "mDNS has found only agents with another secret or cluster name; check both, and that an agent of this fleet runs; {PARTLY_DROPPED}: then {instead}"
-                )
+                text!["mDNS has found only agents with another secret or cluster name"].help(text![
+                    "check both, and that an agent of this fleet runs; {PARTLY_DROPPED}: then {instead}"
+                ])
             }
-            None if is_client => {
-                format!("mDNS has found no agent of this fleet; start one; {DROPPED}: then {instead}")
-            }
+            None if is_client => text!["mDNS has found no agent of this fleet"]
+                .help(text!["start one; {DROPPED}: then {instead}"]),
             // That clears the firewall of this machine, but says nothing of other parts of the network.
-            None if findings.has_heard_other_machine => format!("{ALONE} ({PARTLY_DROPPED}: then {instead})"),
+            None if findings.has_heard_other_machine => text!["{ALONE} ({PARTLY_DROPPED}: then {instead})"],
             // No remedy, because the first agent is always alone. Its wait has one.
-            None => format!("{ALONE} ({DROPPED}: then {instead})"),
+            None => text!["{ALONE} ({DROPPED}: then {instead})"],
         })
     }
 }

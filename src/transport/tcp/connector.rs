@@ -161,7 +161,7 @@ async fn connect_to(
     // No address of another network counts as loopback.
     let ip = host.parse().ok().filter(|_| settings.is_tcp()).map(|host: SocketAddr| host.ip());
     if !security.permits_connecting_to(ip) {
-        let detail = "it is on another machine, and this side has no credentials; give it the secret (AgentBuilder::secret) or certificates (AgentBuilder::tls), or permit plaintext (AgentBuilder::danger_plaintext)";
+        let detail = "it is on another machine, and this side has no credentials; give it the secret (`secret`, --secret-file or LEASEHOLD_SECRET) or certificates (`tls`, --tls-ca, --tls-cert and --tls-key), or permit plaintext (`danger_plaintext`, --danger-plaintext)";
         return Err(unreachable(detail.to_owned()));
     }
     let (within, began) = (settings.connect_timeout, Stopwatch::start());
@@ -222,5 +222,7 @@ async fn connect_to(
 
 fn describe_missing_tls(own: Role) -> String {
     let remedy = stream::advise_credentials(own);
-    format!("it speaks TLS, and this side does not; {remedy}, in place of AgentBuilder::danger_plaintext")
+    format!(
+        "it speaks TLS, and this side does not; {remedy}, in place of `danger_plaintext` (--danger-plaintext)"
+    )
 }

@@ -29,7 +29,7 @@ use crate::{
 /// The first byte of a TLS handshake.
 const TLS_HANDSHAKE: u8 = 22;
 
-const ONLY_CALLER_USES_TLS: &str = "the caller speaks TLS, this agent does not; give both the same secret (AgentBuilder::secret) or certificates (AgentBuilder::tls), or let the caller permit plaintext, too (AgentBuilder::danger_plaintext)";
+const ONLY_CALLER_USES_TLS: &str = "the caller speaks TLS, this agent does not; give both the same secret (`secret`, --secret-file or LEASEHOLD_SECRET) or certificates (`tls`, --tls-ca, --tls-cert and --tls-key), or let the caller permit plaintext, too (`danger_plaintext`, --danger-plaintext)";
 const ONLY_AGENT_USES_TLS: &str =
     "this agent speaks TLS, the caller does not; give the caller the secret, a ticket or certificates";
 
@@ -155,10 +155,10 @@ pub(super) async fn connect(
 pub(super) fn advise_credentials(own: Role) -> &'static str {
     match own {
         Role::Member => {
-            "give this agent the cluster's secret (AgentBuilder::secret), or certificates (AgentBuilder::tls)"
+            "give this agent the cluster's secret (`secret`, --secret-file or LEASEHOLD_SECRET), or certificates (`tls`, --tls-ca, --tls-cert and --tls-key)"
         }
         _ => {
-            "give this client the cluster's secret (ClientBuilder::secret), a ticket (Client::from_ticket), or certificates (ClientBuilder::tls)"
+            "give this client the cluster's secret (`secret`, --secret-file or LEASEHOLD_SECRET), a ticket (`ticket`, --ticket-file or LEASEHOLD_TICKET), or certificates (`tls`, --tls-ca, --tls-cert and --tls-key)"
         }
     }
 }

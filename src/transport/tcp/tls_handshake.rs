@@ -37,7 +37,7 @@ use crate::{
 
 const NOT_READ: &str = "the certificates were not read yet";
 /// The answer to a TLS handshake is not that of an agent, with or without TLS.
-const OTHER_PROTOCOL: &str = "the other side speaks another protocol, such as HTTP; give the port that the agent listens on (AgentBuilder::listen), not its HTTP port";
+const OTHER_PROTOCOL: &str = "the other side speaks another protocol, such as HTTP; give the port that the agent listens on (`listen`, --listen), not its HTTP port";
 
 /// A certificate that was valid in the handshake.
 pub(super) struct VerifiedCertificate {

@@ -153,7 +153,7 @@ async fn agent_does_not_listen_on_loopback_if_others_are_elsewhere() {
     // This name can't be resolved yet.
     check("later:7101").await.unwrap();
     let error = check("other:7101").await.unwrap_err().to_string();
-    for part in ["db:0 is 127.0.0.1", "other:7101", "/etc/hosts", "AgentBuilder::advertise"] {
+    for part in ["db:0 is 127.0.0.1", "other:7101", "/etc/hosts", "--advertise"] {
         assert!(error.contains(part), "{error}");
     }
 }

@@ -211,7 +211,7 @@ async fn only_allowed_names_may_connect_and_are_called() {
         &valid_caller,
         &server,
         &handler,
-        &["client client", "not among the names that are allowed", "AgentBuilder::allow"],
+        &["client client", "not among the names that are allowed", "--allow-ROLE"],
     )
     .await;
     let (_, server) = serve(allowing(of("member", "server"), Role::Client, "client")).await;
@@ -235,23 +235,11 @@ async fn both_sides_learn_that_only_one_uses_tls() {
     let _recording = log.record();
     let (handler, server) = serve(tls).await;
     let plain = caller(client(), fast_settings());
-    assert_refused(
-        &plain,
-        &server,
-        &handler,
-        &["it speaks TLS, and this side does not", "ClientBuilder::tls"],
-    )
-    .await;
+    assert_refused(&plain, &server, &handler, &["it speaks TLS, and this side does not", "`tls`"]).await;
     assert!(log.text().contains("this agent speaks TLS, the caller does not"), "{}", log.text());
     let (handler, server) = serve(fast_settings()).await;
     let tls_caller = caller(client(), settings(&tls_of(&authority, &authority.issue("client", "client"))));
-    assert_refused(
-        &tls_caller,
-        &server,
-        &handler,
-        &["does not use TLS, this side does", "AgentBuilder::tls"],
-    )
-    .await;
+    assert_refused(&tls_caller, &server, &handler, &["does not use TLS, this side does", "`tls`"]).await;
     assert!(log.text().contains("the caller speaks TLS, this agent does not"), "{}", log.text());
 }
 

@@ -293,7 +293,8 @@ fn verification_fault(
             TlsFault::Expired { cert, detail }
         }
         webpki::Error::CertExpired { not_after, .. } => {
-            TlsFault::Expired { cert, detail: format!("at {}", date(*not_after)) }
+            let detail = format!("at {}; issue a new one with `leasehold certs issue`", date(*not_after));
+            TlsFault::Expired { cert, detail }
         }
         webpki::Error::UnknownIssuer | webpki::Error::InvalidSignatureForPublicKey => {
             TlsFault::UnknownAuthority { cert, ca: ca.to_owned() }

@@ -6,11 +6,11 @@ use rustls::{AlertDescription, CertificateError, Error};
 
 use super::{super::error::AcceptError, Certificate};
 
-const ONLY_THIS_SIDE_USES_TLS: &str = "the other side does not use TLS, this side does; give both the same secret (AgentBuilder::secret) or certificates (AgentBuilder::tls), or let this side permit plaintext, too (AgentBuilder::danger_plaintext)";
+const ONLY_THIS_SIDE_USES_TLS: &str = "the other side does not use TLS, this side does; give both the same secret (`secret`, --secret-file or LEASEHOLD_SECRET) or certificates (`tls`, --tls-ca, --tls-cert and --tls-key), or let this side permit plaintext, too (`danger_plaintext`, --danger-plaintext)";
 
 /// A handshake doesn't tell whether the two belong together. With the real secret, a rehearsed recovery could replace the cluster.
 const OTHER_AUTHORITY: &str = "the two sides have different secrets or authorities; keep them different if one side is a rehearsed \
-                               recovery or another deployment; otherwise give both the same secret (AgentBuilder::secret), or a \
+                               recovery or another deployment; otherwise give both the same secret (`secret`, --secret-file or LEASEHOLD_SECRET), or a \
                                ticket that was made from it; with certificates, let each side trust the other's authority";
 
 /// A handshake doesn't tell which certificate of a chain it is.
@@ -110,11 +110,11 @@ fn describe_alert(alert: AlertDescription) -> String {
             format!("it trusts another certificate authority: {OTHER_AUTHORITY}")
         }
         AlertDescription::CertificateRequired => {
-            "it requires a certificate; give this side one (ClientBuilder::tls)".to_owned()
+            "it requires a certificate; give this side one (`tls`, --tls-ca, --tls-cert and --tls-key)".to_owned()
         }
         AlertDescription::ProtocolVersion => "it does not support TLS 1.3".to_owned(),
         AlertDescription::NoApplicationProtocol => {
-            "it uses TLS, but is not a leasehold agent; give the port that the agent listens on (AgentBuilder::listen), not its HTTP port".to_owned()
+            "it uses TLS, but is not a leasehold agent; give the port that the agent listens on (`listen`, --listen), not its HTTP port".to_owned()
         }
         AlertDescription::BadCertificate
         | AlertDescription::UnsupportedCertificate

@@ -278,9 +278,9 @@ impl FromStr for Ticket {
         };
         let (fields, cluster_name) = fields.map_err(|mistake| match mistake {
             TextMistake::Empty => invalid("it is empty; make one with `leasehold ticket`"),
-            TextMistake::OtherForm => {
-                invalid("it is a secret; give that as the secret (ClientBuilder::secret)")
-            }
+            TextMistake::OtherForm => invalid(
+                "it is a secret; give that as the secret (`secret`, --secret-file or LEASEHOLD_SECRET)",
+            ),
             TextMistake::NoPrefix => {
                 invalid("it doesn't begin like a ticket; make one with `leasehold ticket`")
             }

@@ -55,8 +55,7 @@ async fn identical_replicas_form_a_cluster_when_all_listed_ones_answer() {
     assert_eq!(agents[1].acquire("a").await.unwrap().ttl(), TTL_MAX);
     let refused = agents[2].lease("b").ttl(TTL_MAX * 2).acquire().await.unwrap_err();
     assert!(
-        matches!(refused, AcquireError::Refused { .. })
-            && refused.to_string().contains("AgentBuilder::ttl_max"),
+        matches!(refused, AcquireError::Refused { .. }) && refused.to_string().contains("`ttl_max`"),
         "{refused}"
     );
     join_all(agents.iter().map(Agent::shutdown)).await;
@@ -123,7 +122,7 @@ async fn agent_that_plain_addresses_lack_starts_only_if_it_never_votes() {
     listed.init_holders_gone().await.unwrap();
     let unlisted = replica(&addresses[..1]).listen(&addresses[1]).start();
     let refused = with_timeout("the refusal", unlisted).await.unwrap_err();
-    assert!(refused.to_string().contains("AgentBuilder::learner_only"), "{refused}");
+    assert!(refused.to_string().contains("`learner_only` (--learner-only)"), "{refused}");
 
     let learner = replica(&addresses[..1]).listen(&addresses[2]).learner_only(true).start();
     let learner = with_timeout("the learner", learner).await.unwrap();

@@ -41,21 +41,20 @@ async fn error_that_main_returns_shows_its_message() {
 }
 
 #[tokio::test]
-async fn missing_setting_is_named_by_its_method_and_its_variable() {
+async fn missing_setting_is_named_with_its_flag() {
     let error = Client::builder("a").connect().await.unwrap_err();
     assert_eq!(
         format!("{error:?}"),
         "no agent to connect to\n\
-         help: give the address of at least one agent (ClientBuilder::agents), such as 127.0.0.1:7101 (from_env reads LEASEHOLD_CONNECT)"
+         help: give the address of at least one agent (`agents`, --connect or LEASEHOLD_CONNECT), such as 127.0.0.1:7101"
     );
     let error = Agent::builder("a").listen("127.0.0.1:0").start().await.unwrap_err();
     assert_eq!(
         format!("{error:?}"),
         "the agent has no way to find its cluster\n  \
            it has nothing to discover, and neither founders nor members to join\n\
-         help: give all agents a DNS name or addresses that list them (AgentBuilder::discover) and the number to wait for \
-         (AgentBuilder::expect), or the same founders (AgentBuilder::founders) \
-         (from_env reads LEASEHOLD_DISCOVER, LEASEHOLD_EXPECT, LEASEHOLD_FOUNDER)"
+         help: give all agents a DNS name or addresses that list them (`discover`, --discover or LEASEHOLD_DISCOVER) \
+         and the number to wait for (`expect`, --expect), or the same founders (`founders`, --founder)"
     );
 }
 
@@ -76,7 +75,10 @@ async fn refusal_of_a_free_permit_names_the_total() {
 
 #[test]
 fn boxed_error_has_parts_only_if_it_is_of_this_library() {
-    let own = leasehold::Error::from(InitError::Refused { detail: "no discovery; add it".to_owned() });
-    assert_eq!(format!("{own:?}"), "no cluster was formed: no discovery\nhelp: add it");
+    let own = leasehold::Error::from(InitError::Unavailable { detail: "a; b".to_owned() });
+    assert_eq!(
+        format!("{own:?}"),
+        "no cluster was formed in time\n  a; b\nhelp: check that the agents run, and try again"
+    );
     assert_eq!(format!("{:?}", leasehold::Error::provider("no file a; b | c")), "no file a; b | c");
 }

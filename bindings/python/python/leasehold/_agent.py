@@ -293,7 +293,7 @@ class Agent(Cluster):
             wait(self._handle.ready(), timeout_seconds(timeout))
         except TimeoutError as error:
             if (reason := self.waiting_for()) is not None:
-                error.args = (_native.error_message(f"the agent is not ready: {reason}"),)
+                error.args = (f"the agent is not ready: {reason}",)
             raise
 
     async def aready(self) -> None:

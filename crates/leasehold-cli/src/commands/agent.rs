@@ -123,8 +123,8 @@ async fn run(agent: &Agent, signals: &mut Signals) -> Result<(), CliError> {
         End::StoppedItself(reason) if !agent.has_left() => Err(CliError::with_exit_code(
             STORAGE_FAILED,
             Diagnostic::of(format!("agent {} has stopped", status.agent))
-                .because(Diagnostic::new(reason))
-                .or_help("fix the cause, then start it again"),
+                .because(reason)
+                .help("fix the cause, then start it again"),
         )),
         _ => Ok(()),
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use leasehold::{
     Client,
-    diagnostics::{Diagnostic, SettingNames},
+    diagnostics::Diagnostic,
     errors::{MemberError, ReadError},
     http,
     members::{ClusterHealth, MemberReport, MemberRole, MemberStatus},
@@ -183,9 +183,7 @@ fn describe_problem(member: &MemberReport, members: &[MemberReport]) -> Option<S
         ));
     }
     match (problem, stalled_for) {
-        (Some(problem), _) => {
-            Some(format!("! the leader can't reach {agent}: {}", SettingNames::Flags.translate(problem)))
-        }
+        (Some(problem), _) => Some(format!("! the leader can't reach {agent}: {problem}")),
         (None, Some(span)) => Some(format!(
             "! {agent} lacks {behind} log entries, and has got none for {}; check its disk and its network",
             output::format_span(*span)

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use chrono::Datelike as _;
 use leasehold::{
-    diagnostics::{Diagnostic, SettingNames},
+    diagnostics::{Diagnostic, user},
     errors::ReadError,
     http::json,
     leases::look_alike::escape,
@@ -138,8 +138,7 @@ fn print_survey(survey: &Survey, json: bool) -> Result<(), CliError> {
             escape(&indirect.join(", "))
         ))?;
     }
-    let of_agents =
-        find_problems(survey).into_iter().map(|problem| problem.with_names(SettingNames::Flags).to_string());
+    let of_agents = find_problems(survey).into_iter().map(|problem| problem.to_string());
     let mut problems = summary::find_problems(survey).into_iter().chain(of_agents);
     problems.try_for_each(|problem| output::print_line(&format!("! {problem}")))
 }
@@ -158,7 +157,7 @@ fn is_cut_off(status: &StatusReport, results: &[(String, StatusResult)]) -> bool
 }
 
 fn describe_cut_off(status: &StatusReport) -> Diagnostic {
-    let agent = Diagnostic::quote_if_needed(&status.agent);
+    let agent = user(&status.agent);
     if is_joining(status) {
         return Diagnostic::of(format!("{agent} at {} is joining the cluster", status.address))
             .help("if this lasts, see its log");
@@ -350,23 +349,21 @@ fn find_problems(survey: &Survey) -> Vec<Diagnostic> {
     let mut problems = Vec::new();
     for (address, result) in results {
         if let Some(wait) = result.as_ref().err().and_then(ReadError::waiting_for) {
-            problems.push(Diagnostic::of(format!("{address} is starting")).because(Diagnostic::new(wait)));
+            problems.push(Diagnostic::of(format!("{address} is starting")).because(wait));
             continue;
         }
         match result {
             Err(ReadError::Unavailable { detail }) => {
-                let silence =
-                    Diagnostic::of(format!("{address} doesn't answer")).because(Diagnostic::new(detail));
+                let silence = Diagnostic::of(format!("{address} doesn't answer")).because(detail);
                 problems.push(silence.or_help("check that the agent runs, and the network to it"));
             }
             Err(error) => problems.push(Diagnostic::of(address).because(error)),
             Ok(Answer { status, expiry, .. }) => {
-                let agent = Diagnostic::quote_if_needed(&status.agent);
+                let agent = user(&status.agent);
                 if is_cut_off(status, results) {
                     problems.push(describe_cut_off(status));
                 }
                 if let Some(reason) = &status.stopped {
-                    let reason = SettingNames::Flags.translate(reason);
                     let stop = Diagnostic::of(format!("{agent} has stopped ({reason})"));
                     problems.push(stop.help("fix the cause, and start it again"));
                 }
@@ -410,8 +407,8 @@ fn status_json(survey: &Survey, address: &str, result: &StatusResult) -> Value {
             json!({
                 "address": address,
                 "reachable": false,
-                "detail": Diagnostic::of(error).with_names(SettingNames::Flags).to_string(),
-                "waiting_for": error.waiting_for().map(|wait| SettingNames::Flags.translate(wait)),
+                "detail": error.to_string(),
+                "waiting_for": error.waiting_for(),
                 "member": survey.member_at(address).map(json::member_status),
             })
         }

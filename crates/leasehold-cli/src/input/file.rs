@@ -26,9 +26,7 @@ const WRITER_TIMEOUT: Timespec = Timespec { tv_sec: 3, tv_nsec: 0 };
 
 /// The text of a file. Its lines may end with CRLF.
 pub(crate) fn read_text(path: &Path, bytes_max: usize) -> Result<String, Diagnostic> {
-    text::decode(&read(path, bytes_max)?)
-        .map(String::from)
-        .map_err(|cause| Diagnostic::new(cause.to_string()))
+    text::decode(&read(path, bytes_max)?).map(String::from).map_err(|cause| Diagnostic::of(cause.to_string()))
 }
 
 /// The bytes of a file.

@@ -118,7 +118,7 @@ fn a_mistake_in_a_file_is_reported_with_its_line() {
     fail("config = \"other\"", status, &["no flag \"config\""]);
     fail("connect = a:1", status, &["line 1", "not valid TOML", "must be quoted"]);
     fail("json = \"yes\"", status, &["json must be true or false"]);
-    fail("[agent]\ndata-dir = \"\"", status, &["line 2: data-dir can't be \"\": it is empty"]);
+    fail("[agent]\ndata-dir = \"\"", status, &["line 2: data-dir can't be \"\"", "it is empty"]);
     fail("connect = true", status, &["connect must be", "list of texts", "boolean"]);
     fail("connect = []", status, &["at least one"]);
     fail(

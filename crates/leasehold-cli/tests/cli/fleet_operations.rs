@@ -44,7 +44,7 @@ fn status_shows_what_a_fleet_without_a_cluster_waits_for() {
         let status = replicas.output(&["status", "--json", "--connect", &addresses.join(",")]);
         (status.stdout.matches("2 of the 3").count() == 4).then_some(status)
     });
-    status.assert(1, &["no agent is ready", "2 of the 3", "expect fewer (--expect)"]);
+    status.assert(1, &["no agent is ready", "2 of the 3", "expect fewer (`expect`, --expect)"]);
     for line in json_lines(&status.stdout) {
         assert_eq!(line["waiting_for"].is_null(), line["address"] == *addresses[2], "{line}");
     }

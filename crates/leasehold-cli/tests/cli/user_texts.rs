@@ -40,7 +40,7 @@ fn name_or_reason_neither_reverses_nor_breaks_a_line() {
 }
 
 #[test]
-fn path_is_neither_split_nor_translated() {
+fn path_is_not_split() {
     let dir = tempfile::tempdir().unwrap();
     let [address] = free_addresses();
     let agent = format!("agent --name a --listen {address} --founder {address}");
@@ -60,7 +60,7 @@ fn path_is_neither_split_nor_translated() {
 }
 
 #[test]
-fn refusal_from_the_wire_keeps_a_name_and_translates_its_setting() {
+fn refusal_from_the_wire_keeps_a_name_and_names_its_setting() {
     let [address] = free_addresses();
     let secret = crate::replicas::new_secret();
     let spawn = |args: &[&str]| Process::spawn(leasehold(args).env("LEASEHOLD_SECRET", &secret));
@@ -83,9 +83,9 @@ fn refusal_from_the_wire_keeps_a_name_and_translates_its_setting() {
 
         let mut run = leasehold(&["run", "x", "--no-wait", "--connect", &address, "--", "true"]);
         let refused = Process::spawn(run.env("LEASEHOLD_TICKET", ticket.trim()));
-        refused.wait().assert(1, &[TEXT, "\nhelp: to admit it, add the name (--allow-ROLE"]);
+        refused.wait().assert(1, &[TEXT, "to admit it, add the name (`allow`, --allow-ROLE"]);
 
-        wait_for("the refusal in the log", || agent.stderr().find("add the name (--allow-ROLE"));
+        wait_for("the refusal in the log", || agent.stderr().find("add the name (`allow`, --allow-ROLE"));
         let log = agent.stderr();
         assert!(log.contains(TEXT) && log.contains("Client::lan"), "{log}");
     }

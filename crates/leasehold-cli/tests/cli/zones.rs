@@ -55,7 +55,10 @@ fn nine_agents_lose_each_zone_in_turn_and_a_holder_elsewhere_keeps_its_lease() {
     let mut agents = vec![start_zone(0)];
     await_status(0, &["the cluster grants,"]);
     agents.push(start_zone(1));
-    await_status(1, &["5 of 5 voters", "\n! the loss of zone east would stop the cluster", "(--zone)"]);
+    await_status(
+        1,
+        &["5 of 5 voters", "\n! the loss of zone east would stop the cluster", "(`zone`, --zone)"],
+    );
     agents.push(start_zone(2));
 
     for (lost, name) in ZONES.into_iter().enumerate() {

@@ -35,7 +35,7 @@ impl TtlLimit {
                         tracing::warn!(
                             ?ttl_max,
                             longest = ?look.longest_ttl,
-                            "`AgentBuilder::ttl_max` doesn't protect this cluster yet: {reason}"
+                            "`ttl_max` (--ttl-max) doesn't protect this cluster yet: {reason}"
                         );
                     }
                 }

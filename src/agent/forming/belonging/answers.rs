@@ -12,7 +12,7 @@ use super::{
 use crate::{rpc::Introduction, types::limits::MEMBERS_MAX};
 
 /// Who an agent is, or why it didn't say so.
-pub(crate) type MeetResult = Result<Introduction, String>;
+pub(crate) type MeetResult = Result<Introduction, Hindrance>;
 
 pub(super) fn sort(
     contacts: &mut Contacts,
@@ -99,7 +99,7 @@ fn add_contact(
         Err(_) if round.listing.is_complete() => {}
         Ok(_) => drop(round.useless_hints.insert(host, Hindrance::OtherClusterName)),
         Err(reason) if contacts.was_member(&host) => drop(round.silent.insert(host, reason)),
-        Err(reason) => drop(round.useless_hints.insert(host, Hindrance::Failed(reason))),
+        Err(reason) => drop(round.useless_hints.insert(host, reason)),
     }
 }
 

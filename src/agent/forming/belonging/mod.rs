@@ -92,7 +92,7 @@ pub(crate) struct Rules {
 impl Rules {
     /// The hosts and names that must answer before a cluster forms or an only voter goes on, and have not. Hints needn't.
     fn missing_answers(&self, round: &Round) -> Hindrances {
-        let mut silent = failed(&round.silent);
+        let mut silent = round.silent.clone();
         if round.listing.is_complete() {
             silent.retain(|host, _| round.hosts.contains(host) || round.listing.secondary.contains(host));
             silent.extend(failed(&round.listing.failures));

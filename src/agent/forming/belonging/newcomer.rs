@@ -151,7 +151,7 @@ impl Newcomer<'_> {
     /// The addresses at which no agent of this fleet has answered, and why.
     fn missing_agents(&self) -> Hindrances {
         let round = self.view.round;
-        map_of(round.useless_hints.clone().into_iter().chain(failed(&round.silent)))
+        map_of(round.useless_hints.clone().into_iter().chain(round.silent.clone()))
     }
 
     /// Whether this agent may take part in a new cluster, as far as its contacts show. With only hints, the others wait for that.
@@ -226,7 +226,7 @@ impl Newcomer<'_> {
         let round = self.view.round;
         let mut hosts = members_of(&clusters);
         if clusters.iter().any(|seen| seen.known.has_leader) {
-            hosts.extend(failed(&round.silent));
+            hosts.extend(round.silent.clone());
             return WaitFor::Witnesses.at(hosts);
         }
 
@@ -344,7 +344,7 @@ impl Newcomer<'_> {
         }
 
         let mut failures = failed(&round.listing.failures);
-        let silent = failed(&round.silent);
+        let silent = round.silent.clone();
         injected!(FormsWithoutListedAgent => let silent = if silent.len() == 1 { Hindrances::new() } else { silent });
         failures.extend(silent);
         for (host, agent) in &round.agents {

@@ -386,7 +386,7 @@ impl Opening {
         if has_ended || succession::has_leader(view, stored.id) {
             return None;
         }
-        Some(WaitFor::SilentSuccessor.at(failed(&view.round.silent)))
+        Some(WaitFor::SilentSuccessor.at(view.round.silent.clone()))
     }
 
     fn begin_check(&mut self, context: &mut Context) -> Transition {
@@ -520,7 +520,7 @@ fn wait_for_address(context: &Context, View { own, round }: View<'_>) -> Option<
     for (host, agent) in &round.agents {
         hosts.insert(host.clone(), Hindrance::OtherAgent { name: agent.member.agent.clone() });
     }
-    hosts.extend(failed(&round.silent));
+    hosts.extend(round.silent.clone());
     hosts.extend(round.listing.secondary.first().map(|host| (host.clone(), Hindrance::SecondaryHost)));
 
     let list = context.rules.list_name.clone();

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use crate::types::{ClusterId, NodeId, map_of};
+use crate::types::{ClusterId, Diagnose, Diagnostic, NodeId, map_of};
 
 /// The errors of calls and lookups, by host or name. They are text, because another agent may have written them.
 pub(crate) type Failures = BTreeMap<String, String>;
@@ -99,8 +99,8 @@ pub(crate) struct Stray {
 /// Why the agent at one host doesn't help, or isn't enough.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Hindrance {
-    // See `Failures`.
-    Failed(String),
+    // A call or a lookup has failed.
+    Failed(Diagnostic),
 
     // Who it is.
     Running,
@@ -135,9 +135,15 @@ pub(crate) enum Hindrance {
     PromiseNotStored(String),
 }
 
+impl Hindrance {
+    pub(crate) fn failed(error: impl Diagnose) -> Self {
+        Self::Failed(error.diagnostic())
+    }
+}
+
 /// The hindrances of the hosts that have these errors.
 pub(crate) fn failed(failures: &Failures) -> Hindrances {
-    map_of(failures.iter().map(|(host, error)| (host.clone(), Hindrance::Failed(error.clone()))))
+    map_of(failures.iter().map(|(host, error)| (host.clone(), Hindrance::failed(error))))
 }
 
 /// Why an agent can't start in a cluster. An operator has to decide.

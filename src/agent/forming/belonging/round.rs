@@ -84,7 +84,7 @@ pub(crate) struct Round {
     /// The asked hosts to which the agent's own source of peers doesn't lead: callers, and members.
     pub(crate) beyond_source: BTreeSet<String>,
     /// The listed hosts that didn't answer, and why. With only hints, the former members that didn't.
-    pub(crate) silent: Failures,
+    pub(crate) silent: Hindrances,
     /// The asked hosts at which an agent has refused this one, as for another secret. For decisions, they are silent.
     pub(crate) refusing: BTreeSet<String>,
     /// With only hints: those at which no agent of this fleet has answered, and why. Only for messages.

@@ -91,9 +91,9 @@ impl Bootstrapper {
                     Ok(Ok(BootstrapResponse::StorageFailed { detail })) => {
                         Hindrance::PromiseNotStored(detail)
                     }
-                    Ok(Ok(other)) => Hindrance::Failed(format!("unexpected response: {other:?}")),
-                    Ok(Err(error)) => Hindrance::Failed(format!("its response can't be decoded ({error})")),
-                    Err(error) => Hindrance::Failed(error.reason()),
+                    Ok(Ok(other)) => Hindrance::failed(format!("unexpected response: {other:?}")),
+                    Ok(Err(error)) => Hindrance::failed(format!("its response can't be decoded ({error})")),
+                    Err(error) => Hindrance::of_call(&error),
                 };
                 failures.insert(address, reason);
             }

@@ -62,7 +62,7 @@ impl Meetings {
                     late.insert(host.clone());
                 }
             }
-            answers.push(answer.map_err(|failure| failure.reason()));
+            answers.push(answer.map_err(|failure| Hindrance::of_call(&failure)));
         }
 
         let own = self.introduction(None);
@@ -174,7 +174,7 @@ impl Meetings {
 
         if !round.listing.is_complete() {
             if let Some(fault) = resolver.discovery.fault_of_hints() {
-                round.useless_hints.insert("the hints".to_owned(), Hindrance::Failed(fault));
+                round.useless_hints.insert("the hints".to_owned(), Hindrance::failed(fault));
             }
             round.useless_hints.extend(self.live.lan_failure());
         }
@@ -268,7 +268,7 @@ impl Meetings {
                     if failure.is_refusal() {
                         round.refusing.insert(host.clone());
                     }
-                    round.silent.insert(host, failure.reason());
+                    round.silent.insert(host, Hindrance::of_call(&failure));
                 }
             }
         }

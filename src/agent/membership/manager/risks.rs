@@ -65,7 +65,7 @@ impl MembershipManager {
         {
             health.warnings.push(format!(
                 "the loss of zone {} would stop the cluster, because it has {} of the {} reachable votes; if this lasts, spread the \
-                 agents evenly over three zones or more (AgentBuilder::zone)",
+                 agents evenly over three zones or more (`zone`, --zone)",
                 user(name),
                 zone.votes,
                 health.reachable_voters

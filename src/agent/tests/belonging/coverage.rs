@@ -47,7 +47,7 @@ fn with_lists(words: &str) -> Scene {
         place.insert(host, agent);
     }
     let silent = hosts.iter().filter(|host| *host != "a" && !round.agents.contains_key(*host));
-    round.silent = silent.map(|host| (host.clone(), "silent".to_owned())).collect();
+    round.silent = silent.map(|host| (host.clone(), Hindrance::failed("silent"))).collect();
     Scene { own, round }
 }
 

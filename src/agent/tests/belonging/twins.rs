@@ -53,7 +53,7 @@ fn newcomer_whose_fleet_is_silent_does_not_join_a_cluster_that_may_only_remember
     let mut scene = with_twin("acz");
     scene.own.cluster = None;
     scene.round.agents.remove("b");
-    scene.round.silent.insert("b".to_owned(), "silent".to_owned());
+    scene.round.silent.insert("b".to_owned(), Hindrance::failed("silent"));
 
     let mut machine = Belonging::new(Rules::default(), Contacts::default());
     machine.handle(Moment::ZERO, Event::Recovered { is_member: false });

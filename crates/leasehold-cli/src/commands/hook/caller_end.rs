@@ -81,7 +81,7 @@ async fn revoke_claims(args: &HookArgs, caller: String) -> Result<(), CliError> 
             ),
         })
     };
-    let left = free.await.map_err(|error| failure(error.message()))?;
+    let left = free.await.map_err(|error| failure(&error.message()))?;
     if left.is_empty() {
         return Ok(());
     }

@@ -35,7 +35,7 @@ pub(super) async fn check_edit(args: &HookArgs, input: &Input, edit: Edit) -> Re
              fails, too, tell the user."
         )
     };
-    let mut workspace = Workspace::open(args, input).await.map_err(|error| unchecked(error.message()))?;
+    let mut workspace = Workspace::open(args, input).await.map_err(|error| unchecked(&error.message()))?;
     let (targets, warning) = match locate_all(&mut workspace, input, &edit.files).await {
         (_, Some(why)) if !edit.is_guess => return Err(unchecked(&why)),
         (targets, failure) => {
@@ -50,7 +50,7 @@ pub(super) async fn check_edit(args: &HookArgs, input: &Input, edit: Edit) -> Re
             }
             Ok(())
         });
-        read.await.map_err(|error| unchecked(error.message()))?;
+        read.await.map_err(|error| unchecked(&error.message()))?;
     }
 
     let mut losses = Vec::new();

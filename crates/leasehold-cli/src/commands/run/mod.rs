@@ -205,7 +205,7 @@ fn end_term(result: Result<Exit, CliError>, args: &RunArgs, terms: &mut Terms, r
         Ok(Exit::Code(LEASE_LOST)) => "the command was ended".to_owned(),
         Ok(Exit::Code(code)) => format!("the command has failed with exit code {code}"),
         Ok(Exit::Signal(_) | Exit::SignalForJob(_)) => "a signal has ended the command".to_owned(),
-        Err(error) => error.message().to_owned(),
+        Err(error) => error.message(),
     };
     let pause = terms.end(TermEnd::Failed);
     if args.cron.is_some() && !args.retry_failed {
@@ -268,11 +268,11 @@ async fn run_and_release(
     let Outcome { exit_code, survivors, typed } =
         supervisor::supervise(client, &lease, nesting, args, signals, reporter).await;
     if let Some(expiry) = client.expired_credentials() {
-        reporter.note(&describe_error(Diagnostic::new(expiry)));
+        reporter.note(&expiry);
     }
     if !survivors.is_empty() {
         if let Err(error) = &exit_code {
-            reporter.note(error.message());
+            reporter.note(&error.message());
         }
         // Dropping the lease doesn't release it.
         let pids = supervisor::list(&survivors);

@@ -8,7 +8,7 @@ use std::{future::pending, sync::Arc, time::Duration};
 
 use leasehold::{
     Client,
-    diagnostics::Diagnostic,
+    diagnostics::{Diagnostic, user},
     errors::ReadError,
     leases::{HolderInfo, Mode, Name, NameReport, WaiterInfo},
     members::AgentName,
@@ -185,7 +185,7 @@ impl Search<'_> {
         let mut earlier = report.waiters.iter().take_while(|waiter| waiter.node != self.client.node());
         let WaiterInfo { agent, .. } =
             earlier.find(|waiter| waiter.set.is_none() && !fits(waiter.mode, held, outer.len()))?;
-        let agent = Diagnostic::quote_if_needed(agent);
+        let agent = user(agent);
         Some(
             Diagnostic::of(format!(
                 "{agent} is earlier in the queue, and waits for the `run` around this one, which waits for \

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use leasehold::{
-    diagnostics::SettingNames,
     leases::look_alike::escape,
     members::{ClusterHealth, MemberStatus},
 };
@@ -79,7 +78,7 @@ pub(super) fn find_problems(survey: &Survey) -> Vec<String> {
         )
     });
     let power_cut = describe_votes_in_memory(survey);
-    let warnings = health.all_warnings().into_iter().map(|warning| SettingNames::Flags.translate(&warning));
+    let warnings = health.all_warnings().into_iter();
     let wait = health.grants_in.map(describe_wait);
     wait.into_iter().chain(too_few).chain(power_cut).chain(warnings).collect()
 }

@@ -71,7 +71,7 @@ fn awake_peers(survey: &Survey) -> Result<Vec<String>, Diagnostic> {
         Ok(answer) => answer.is_direct.then(|| Ok(address.clone())),
         Err(error) => error
             .waiting_for()
-            .map(|wait| Err(Diagnostic::of(format!("{address} is starting")).because(Diagnostic::new(wait)))),
+            .map(|wait| Err(Diagnostic::of(format!("{address} is starting")).because(wait))),
     });
     awake.collect()
 }

@@ -198,7 +198,7 @@ mod tests {
         record.at(20).add_end(701, End::Expired);
         print(record.at(30), CHECK, "token=700 is late");
         let failure =
-            Failure { exit_code: FAILURE, message: Diagnostic::of(""), sources: vec![CHECK.to_owned()] };
+            Failure { exit_code: FAILURE, message: Diagnostic::of(""), sources: [CHECK.to_owned()].into() };
         let expected = r#"The last output of check:
    30.0 s  check | token=700 is late
 

@@ -61,7 +61,7 @@ pub(super) struct Failure {
     pub(super) exit_code: u8,
     pub(super) message: Diagnostic,
     /// The commands whose last output may explain it.
-    pub(super) sources: Vec<String>,
+    pub(super) sources: Box<[String]>,
 }
 
 impl Failure {

@@ -10,7 +10,6 @@ use std::{collections::BTreeSet, time::Duration};
 use futures_util::future::{join, join_all};
 use leasehold::{
     Client,
-    diagnostics::Diagnostic,
     errors::ReadError,
     members::{ClusterHealth, StatusReport},
     time::{Clock as _, SystemClock},
@@ -100,7 +99,7 @@ impl Survey {
             statuses.map(|(address, result)| (address, result.map(answer))).collect();
 
         let wait = results.iter().find_map(|(_, result)| result.as_ref().err()?.waiting_for())?;
-        let error = CliError::new("no agent is ready").because(Diagnostic::new(wait));
+        let error = CliError::new("no agent is ready").because(wait);
         Some(Self { results, ..Self::failed(NotConnected { error, is_retryable: true }) })
     }
 }

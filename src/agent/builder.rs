@@ -100,11 +100,11 @@ pub struct AgentBuilder {
     timing: Timing,
     /// Replaces that of `timing`.
     ttl: Option<Duration>,
-    holders_gone: bool,
+    pub(crate) holders_gone: bool,
     start_within: Option<Duration>,
     host: HostSettings,
     permissions: Permissions,
-    allowed: BTreeMap<Role, Vec<String>>,
+    pub(crate) allowed: BTreeMap<Role, Vec<String>>,
     clock: Arc<dyn Clock>,
     pub(crate) backends: Backends,
 }

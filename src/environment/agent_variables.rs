@@ -3,24 +3,11 @@
 use std::collections::BTreeMap;
 
 use super::{
-    names::{PREFIX, SETTINGS},
+    names::PREFIX,
+    settings::{Kind, SETTINGS, Scope, Setting},
     variables::parse_switch,
 };
 use crate::{config, types::map_of};
-
-/// The settings that don't matter to an agent of `local::PerHost`.
-const IGNORED: [&str; 6] = ["CONNECT", "LOCAL", "LOCAL_DIR", "LOG_FORMAT", "TICKET", "TICKET_FILE"];
-const PATHS: [&str; 9] = [
-    "CONFIG",
-    "DATA_DIR",
-    "HTTP_READER_TOKEN_FILE",
-    "HTTP_TOKEN_FILE",
-    "PERMISSIONS",
-    "SECRET_FILE",
-    "TLS_CA",
-    "TLS_CERT",
-    "TLS_KEY",
-];
 
 /// The settings of an agent in the environment, unchecked.
 pub(crate) struct AgentVariables {
@@ -46,17 +33,19 @@ impl AgentVariables {
         let mut discover: Vec<String> = config::address_list(list).into_iter().map(normalize).collect();
         discover.sort();
         discover.dedup();
-        let checksum = |name: &&str| {
+        let checksum = |Setting { variable: name, kind, .. }: &Setting| {
             let value = match value(name)? {
                 _ if *name == "DISCOVER" => discover.join(","),
-                path if PATHS.contains(name) => {
+                path if *kind == Kind::Path => {
                     std::path::absolute(&path).map_or(path, |it| it.display().to_string())
                 }
                 value => value,
             };
             Some((format!("{PREFIX}{name}"), crc32fast::hash(value.as_bytes())))
         };
-        let checksums = map_of(SETTINGS.iter().filter(|name| !IGNORED.contains(name)).filter_map(checksum));
+        let of_agents =
+            SETTINGS.iter().filter(|setting| matches!(setting.scope, Scope::Cluster | Scope::AnyAgent));
+        let checksums = map_of(of_agents.filter_map(checksum));
         let uses_lan = value("LAN").is_some_and(|text| parse_switch(&text) == Ok(true));
         Self { discover, uses_lan, checksums }
     }

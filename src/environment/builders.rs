@@ -1,24 +1,17 @@
 //! `from_env` of both builders.
 
-use std::time::Duration;
-
 use super::{
     choice::is_local,
-    duration,
     names::{refuse_misspelt_variables, unread_agent_variables},
-    quotas,
     security::{self, Security},
-    variables::{Variables, parse_count},
+    variables::Variables,
 };
 use crate::{
     agent::AgentBuilder,
     client::{Client, ClientBuilder},
-    config::{ConfigError, Quotas, Timing},
-    types::{AgentName, Role},
+    config::ConfigError,
+    types::AgentName,
 };
-
-/// A method of the builder.
-type Setter<T> = fn(AgentBuilder, T) -> AgentBuilder;
 
 impl AgentBuilder {
     /// An agent with the settings in the environment. Later calls of the builder replace them, except that
@@ -69,74 +62,14 @@ impl AgentBuilder {
         is_local()?;
 
         let mut variables = Variables::default();
-        let mut builder = Self::default()
-            .discover(variables.text("DISCOVER"))
-            .founders(variables.text("FOUNDER"))
-            .join(variables.text("JOIN"))
-            .learner_only(variables.is_on("LEARNER_ONLY"))
-            .leave_on_stop(variables.is_on("LEAVE_ON_STOP"));
-        builder.uses_lan = variables.is_on("LAN");
-        let texts: [(_, Setter<String>); 5] = [
-            ("AGENT_NAME", Self::name),
-            ("CLUSTER_NAME", Self::cluster_name),
-            ("LISTEN", Self::listen),
-            ("ADVERTISE", Self::advertise),
-            ("ZONE", Self::zone),
-        ];
-        for (name, set) in texts {
-            builder = variables.text(name).into_iter().fold(builder, set);
-        }
-        let numbers: [(_, Setter<usize>); 3] =
-            [("EXPECT", Self::expect), ("VOTERS_MAX", Self::voters_max), ("VOTERS_MIN", Self::voters_min)];
-        for (name, set) in numbers {
-            builder = variables.parse(name, parse_count).into_iter().fold(builder, set);
-        }
-        let durations: [(_, Setter<Duration>); 4] = [
-            ("TTL", Self::ttl),
-            ("TTL_MAX", Self::ttl_max),
-            ("DEAD_AFTER", Self::dead_after),
-            ("FORGET_AFTER", Self::forget_after),
-        ];
-        for (name, set) in durations {
-            builder = variables.parse(name, duration::parse).into_iter().fold(builder, set);
-        }
-        if let Some(path) = variables.path("DATA_DIR") {
-            builder = builder.data_dir(path);
-        }
-        if let Some(timing) = variables.parse("PROFILE", parse_profile) {
-            builder = builder.timing(timing);
-        }
-        if let Some(list) = variables.parse("QUOTA", quotas::parse) {
-            let mut quotas = Quotas::default();
-            for (name, value) in list {
-                quotas.set(name, value);
-            }
-            builder = builder.quotas(quotas);
-        }
-        for role in Role::ALL {
-            let name = format!("ALLOW_{}", role.as_str().to_uppercase());
-            if let Some(names) = variables.parse(&name, parse_names) {
-                builder = builder.allow(role, names);
-            }
-        }
+        let builder = variables.add_to(Self::default());
+
         // Without its permissions, the agent would accept everyone.
         if variables.is_set("PERMISSIONS") {
             let detail = "only the program `leasehold` reads that file; unset it, and give the permissions to the builder";
             variables.refuse("PERMISSIONS", detail);
         }
-        // Without it, the cluster would wait less long than its leases last.
-        if variables.is_set("MEMORY_TTL_MAX") {
-            variables.refuse(
-                "MEMORY_TTL_MAX",
-                "this setting is gone; give its value to LEASEHOLD_TTL_MAX (--ttl-max), which limits the ttl also with data directories",
-            );
-        }
-        if variables.is_on("DANGER_HOLDERS_GONE") {
-            builder = builder.danger_holders_gone();
-        }
-        if variables.is_on("DANGER_PLAINTEXT") {
-            builder = builder.danger_plaintext();
-        }
+
         for warning in unread_agent_variables("leasehold::http::HttpApi") {
             tracing::warn!("{warning}");
         }
@@ -191,26 +124,6 @@ impl ClientBuilder {
             builder = builder.danger_plaintext();
         }
         variables.finish(builder)
-    }
-}
-
-fn parse_profile(text: &str) -> Result<Timing, String> {
-    match text.to_ascii_lowercase().as_str() {
-        "default" => Ok(Timing::default()),
-        "fast-lan" => Ok(Timing::fast_lan()),
-        "wan" => Ok(Timing::wan()),
-        _ => Err(format!("there is no profile {text:?}; use one of default, fast-lan, wan")),
-    }
-}
-
-fn parse_names(text: &str) -> Result<Vec<String>, &'static str> {
-    let names: Vec<String> =
-        text.split(',').map(str::trim).filter(|name| !name.is_empty()).map(str::to_owned).collect();
-    // Without a list, every name would be accepted.
-    if names.is_empty() {
-        Err("it has no name; give one, or unset it to accept every name")
-    } else {
-        Ok(names)
     }
 }
 

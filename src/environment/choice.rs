@@ -7,19 +7,14 @@ use std::time::Duration;
 
 use super::{
     duration,
-    names::{PREFIX, SETTINGS, misspelt_variables},
+    names::{PREFIX, misspelt_variables},
+    settings::{Kind, SETTINGS, Setting},
     variables::{Variables, describe_empty_quotes},
 };
 use crate::{
     config::{ConfigError, ConfigFault, THREE_CHOICES, Timing},
     types::text,
 };
-
-/// The settings that say nothing about a cluster. The CLI ranks the settings in its file below the variables.
-const NEUTRAL: [&str; 7] = ["CONFIG", "LOCAL", "LOCAL_DIR", "LOG_FORMAT", "TTL", "TTL_MAX", "WILL_DIR"];
-/// These say nothing while they are off.
-const SWITCHES: [&str; 6] =
-    ["DANGER_HOLDERS_GONE", "DANGER_OPEN_READS", "DANGER_PLAINTEXT", "LAN", "LEARNER_ONLY", "LEAVE_ON_STOP"];
 
 /// See the module's documentation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,13 +66,15 @@ pub fn is_local() -> Result<bool, ConfigError> {
     }
 
     let mut others = Vec::new();
-    for name in SETTINGS.iter().filter(|name| !NEUTRAL.contains(name)) {
-        let counts = if SWITCHES.contains(name) { variables.is_on(name) } else { variables.is_set(name) };
+    for Setting { variable, kind, .. } in SETTINGS.iter().filter(|setting| setting.implies_a_cluster()) {
+        // A switch says nothing while it is off.
+        let counts =
+            if *kind == Kind::Switch { variables.is_on(variable) } else { variables.is_set(variable) };
         if counts {
-            others.push((*name).to_owned());
+            others.push((*variable).to_owned());
         }
     }
-    let misspelt = misspelt_variables().into_iter().filter(|(_, setting)| !NEUTRAL.contains(setting));
+    let misspelt = misspelt_variables().into_iter().filter(|(_, setting)| setting.implies_a_cluster());
     others.extend(misspelt.map(|(name, _)| name));
 
     if let Some(other) = others.first().map(|name| format!("{PREFIX}{}", name.escape_debug())) {

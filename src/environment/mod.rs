@@ -48,6 +48,7 @@ mod security;
 #[cfg(not(feature = "tls"))]
 #[path = "without_tls.rs"]
 mod security;
+mod settings;
 mod variables;
 
 #[cfg(feature = "tls")]
@@ -58,13 +59,15 @@ pub use self::names::unknown_variables;
 /// For the command line and the Python package, which must read values in the same way. Not part of the public interface.
 #[doc(hidden)]
 pub mod values {
+    #[cfg(feature = "tls")]
+    pub use super::security::certified_or_process_name;
     pub use super::{
         builders::process_name,
         choice::{Choice, choose, is_local},
         duration::parse as parse_duration,
         names::{refuse_misspelt_variables, unread_agent_variables},
-        quotas::{QuotaList, parse as parse_quotas},
-        variables::{contains_secret, describe_empty_quotes, parse_count, parse_switch},
+        settings::{parse_names, set, setting_names},
+        variables::{contains_secret, describe_empty_quotes, parse_switch},
     };
     pub use crate::runtime::paths::{check_missing_parts, may_exist};
 }

@@ -6,60 +6,15 @@
 
 use std::collections::BTreeSet;
 
-use super::variables::Variables;
+use super::{
+    settings::{SETTINGS, Setting},
+    variables::Variables,
+};
 use crate::config::{ConfigError, ConfigFault};
 
 /// The start of every variable's name.
 pub(super) const PREFIX: &str = "LEASEHOLD_";
 
-/// The settings of agents and clients.
-pub(super) const SETTINGS: &[&str] = &[
-    "ADVERTISE",
-    "AGENT_NAME",
-    "ALLOW_CLIENT",
-    "ALLOW_MEMBER",
-    "ALLOW_READER",
-    "CLUSTER_NAME",
-    "CONFIG",
-    "CONNECT",
-    "DANGER_HOLDERS_GONE",
-    "DANGER_OPEN_READS",
-    "DANGER_PLAINTEXT",
-    "DATA_DIR",
-    "DEAD_AFTER",
-    "DISCOVER",
-    "EXPECT",
-    "FORGET_AFTER",
-    "FOUNDER",
-    "HTTP",
-    "HTTP_READER_TOKEN_FILE",
-    "HTTP_TOKEN_FILE",
-    "JOIN",
-    "LAN",
-    "LEARNER_ONLY",
-    "LEAVE_ON_STOP",
-    "LISTEN",
-    "LOCAL",
-    "LOCAL_DIR",
-    "LOG_FORMAT",
-    "MEMORY_TTL_MAX",
-    "PERMISSIONS",
-    "PROFILE",
-    "QUOTA",
-    "SECRET",
-    "SECRET_FILE",
-    "TICKET",
-    "TICKET_FILE",
-    "TLS_CA",
-    "TLS_CERT",
-    "TLS_KEY",
-    "TTL",
-    "TTL_MAX",
-    "VOTERS_MAX",
-    "VOTERS_MIN",
-    "WILL_DIR",
-    "ZONE",
-];
 /// `leasehold run` gives these to its command, except for the last three, which choose a program, seeds and faults for tests.
 const OTHERS: &[&str] =
     &["LEASE_ID", "NAME", "NAMES", "PROGRAM_ID", "SLOT", "SUBTREES", "TOKEN", "PROGRAM", "SEEDS", "FAULTS"];
@@ -84,12 +39,12 @@ pub fn unknown_variables() -> Vec<String> {
 /// [`ConfigError`] with each such variable. It contains no values.
 pub fn refuse_misspelt_variables(is_given: impl Fn(&str) -> bool) -> Result<(), ConfigError> {
     let variables = Variables::default();
-    let is_missing = |setting: &&str| !variables.is_set(setting) && !is_given(&format!("{PREFIX}{setting}"));
+    let is_missing = |setting: &str| !variables.is_set(setting) && !is_given(&format!("{PREFIX}{setting}"));
 
     let mut faults = Vec::new();
     for name in unknown_names() {
-        let mut distinct = similar_settings(&name).into_iter().filter(|setting| is_distinct(setting));
-        if let Some(setting) = distinct.find(is_missing) {
+        let mut similar = similar_settings(&name).into_iter().map(|setting| setting.variable);
+        if let Some(setting) = similar.find(|setting| is_distinct(setting) && is_missing(setting)) {
             faults.push(ConfigFault::Variable {
                 name: format!("{PREFIX}{}", name.escape_debug()),
                 detail: format!(
@@ -101,8 +56,8 @@ pub fn refuse_misspelt_variables(is_given: impl Fn(&str) -> bool) -> Result<(), 
     if faults.is_empty() { Ok(()) } else { Err(ConfigError { faults }) }
 }
 
-/// Each unknown name that resembles a setting, and that setting. Both are without the prefix.
-pub(super) fn misspelt_variables() -> Vec<(String, &'static str)> {
+/// Each unknown name that resembles a setting, without the prefix, and that setting.
+pub(super) fn misspelt_variables() -> Vec<(String, &'static Setting)> {
     let with_setting = |name: String| similar_settings(&name).first().map(|setting| (name.clone(), *setting));
     unknown_names().into_iter().filter_map(with_setting).collect()
 }
@@ -113,7 +68,8 @@ fn unknown_names() -> Vec<String> {
         .filter(|(_, value)| !value.to_string_lossy().trim().is_empty())
         .filter_map(|(name, _)| Some(name.to_string_lossy().strip_prefix(PREFIX)?.to_owned()))
         .collect();
-    let is_known = |name: &str| SETTINGS.contains(&name) || OTHERS.contains(&name);
+    let is_known =
+        |name: &str| SETTINGS.iter().any(|setting| setting.variable == name) || OTHERS.contains(&name);
     names.iter().filter(|name| !is_known(name) && !describes_a_service(name, &names)).cloned().collect()
 }
 
@@ -157,22 +113,22 @@ fn is_distinct(setting: &str) -> bool {
 }
 
 /// The settings that an unknown name may be meant as, the most similar first.
-fn similar_settings(name: &str) -> Vec<&'static str> {
+fn similar_settings(name: &str) -> Vec<&'static Setting> {
     let usual: String = name.to_uppercase().chars().take(NAME_CHARS_MAX).collect();
-    let typos = |setting: &&str| strsim::damerau_levenshtein(setting, &usual);
-    let is_similar = |setting: &&str| match is_distinct(setting) {
-        true => typos(setting) <= 2 || usual.starts_with(setting),
+    let typos = |setting: &&Setting| strsim::damerau_levenshtein(setting.variable, &usual);
+    let is_similar = |setting: &&Setting| match is_distinct(setting.variable) {
+        true => typos(setting) <= 2 || usual.starts_with(setting.variable),
         false => typos(setting) <= 1,
     };
 
-    let mut similar: Vec<&str> = SETTINGS.iter().copied().filter(is_similar).collect();
+    let mut similar: Vec<&Setting> = SETTINGS.iter().filter(is_similar).collect();
     similar.sort_by_key(typos);
     similar
 }
 
 fn warning(name: &str) -> String {
     let advice = match similar_settings(name).first() {
-        Some(setting) => format!("did you mean {PREFIX}{setting}?"),
+        Some(setting) => format!("did you mean {PREFIX}{}?", setting.variable),
         None => "`leasehold agent --help` lists the variables".to_owned(),
     };
     format!("the variable {PREFIX}{} is unknown, and has no effect; {advice}", name.escape_debug())

@@ -4,11 +4,8 @@ use std::num::{IntErrorKind, ParseIntError};
 
 use crate::config::Quotas;
 
-/// The names and values in one list.
-pub type QuotaList = Vec<(&'static str, usize)>;
-
 /// Parses a list. The values are checked when the agent starts.
-pub fn parse(text: &str) -> Result<QuotaList, String> {
+pub(super) fn parse(text: &str) -> Result<Vec<(&'static str, usize)>, String> {
     text.split(',').map(str::trim).filter(|item| !item.is_empty()).map(parse_item).collect()
 }
 

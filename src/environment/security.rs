@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::variables::Variables;
+use super::{builders::process_name, variables::Variables};
 use crate::{
     agent::AgentBuilder,
     client::{Client, ClientBuilder},
@@ -42,14 +42,18 @@ impl Security {
     /// The client gets the name in the certificate.
     pub(super) fn add_to_client(self, mut builder: ClientBuilder) -> ClientBuilder {
         if let Some(tls) = self.tls {
-            // `connect` reports the faults of the files.
-            if let Some((_, name)) = tls.certificate().ok().and_then(|certificate| certificate.identity) {
-                builder = builder.name(name.as_str());
-            }
-            builder = builder.tls(tls);
+            builder = builder.name(certified_or_process_name(&tls)).tls(tls);
         }
         self.secret.into_iter().fold(builder, ClientBuilder::secret)
     }
+}
+
+/// The name of a client with these certificates, because an agent accepts only the name in them. Blocks. `connect` reports
+/// the faults of the files.
+#[must_use]
+pub fn certified_or_process_name(tls: &Tls) -> String {
+    let identity = tls.certificate().ok().and_then(|certificate| certificate.identity);
+    identity.map_or_else(process_name, |(_, name)| name.as_str().to_owned())
 }
 
 /// A client with the ticket in the environment, and whether the ticket has addresses.

@@ -2,8 +2,12 @@
 
 use std::{fmt, path::PathBuf};
 
-use super::names::PREFIX;
+use super::{
+    names::PREFIX,
+    settings::{Kind, SETTINGS, Setting, set},
+};
 use crate::{
+    agent::AgentBuilder,
     config::{ConfigError, ConfigFault},
     runtime::paths::path_from_variable,
     types::{Diagnostic, text},
@@ -40,11 +44,6 @@ pub fn describe_empty_quotes(variable: &str) -> Option<Diagnostic> {
         ),
         _ => None,
     }
-}
-
-/// Parses a number of agents.
-pub fn parse_count(text: &str) -> Result<usize, String> {
-    text.trim().parse().map_err(|_| format!("{text:?} is not a number; write one such as 3"))
 }
 
 /// The environment of this process. Names are given without `LEASEHOLD_`. A wrong value counts as not set, and
@@ -86,6 +85,18 @@ impl Variables {
     ) -> Option<T> {
         let text = self.text(name)?;
         parse(&text).map_err(|error| self.refuse(name, error)).ok()
+    }
+
+    /// Gives the agent each setting whose variable is set.
+    pub(super) fn add_to(&mut self, mut builder: AgentBuilder) -> AgentBuilder {
+        for Setting { variable, name, kind, .. } in SETTINGS {
+            let Some(name) = name else { continue };
+            // White space can be a part of a path that exists.
+            let written = std::env::var_os(format!("{PREFIX}{variable}")).filter(|_| *kind == Kind::Path);
+            let set = |text: &str| set(builder.clone(), name, written.unwrap_or_else(|| text.into()));
+            builder = self.parse(variable, set).unwrap_or(builder);
+        }
+        builder
     }
 
     pub(super) fn is_on(&mut self, name: &str) -> bool {

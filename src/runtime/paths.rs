@@ -45,7 +45,11 @@ pub(crate) const PRIVATE_DIRECTORY_VARIABLE: &str = "LEASEHOLD_LOCAL_DIR";
 
 /// The path in a variable, without the white space around it. An empty variable counts as not set.
 pub(crate) fn path_from_variable(variable: &str) -> Result<Option<PathBuf>, String> {
-    let Some(written) = std::env::var_os(variable).map(PathBuf::from) else { return Ok(None) };
+    path_from_text(std::env::var_os(variable).unwrap_or_default().into())
+}
+
+/// The same for a path from any other setting.
+pub(crate) fn path_from_text(written: PathBuf) -> Result<Option<PathBuf>, String> {
     let path = match written.to_str().map(str::trim) {
         Some("") => return Ok(None),
         Some(trimmed) if !may_exist(&written) => PathBuf::from(trimmed),

@@ -1,17 +1,17 @@
 //! Starts agents and connects clients, with the settings that Python has collected. A setting that is `None` stays as the
 //! builder has it: its default, or the value of the environment.
 
-use std::{path::PathBuf, time::Duration};
+use std::{ffi::OsString, path::PathBuf, time::Duration};
 
 use leasehold::{
     Client,
     diagnostics::Diagnostic,
     environment::values::{self, Choice},
     local::{Local, PerHost},
-    security::{Role, Tls},
-    settings::{AgentBuilder, ClientBuilder, Timing},
+    security::Tls,
+    settings::{AgentBuilder, ClientBuilder},
 };
-use pyo3::{exceptions::PyValueError, prelude::*};
+use pyo3::prelude::*;
 
 use crate::{
     call::Call,
@@ -92,7 +92,6 @@ pub(crate) struct ClientSettings {
     lan: bool,
     cluster_name: Option<String>,
     name: Option<String>,
-    default_name: String,
     connect_within: Option<f64>,
     tls: Option<Certificates>,
     secret: Option<SecretSource>,
@@ -109,10 +108,8 @@ impl ClientSettings {
         } else if let Some(ticket) = self.ticket {
             Client::from_ticket(ticket.read(py)?)
         } else {
-            // An agent accepts only the name in the certificate. `connect` reports a certificate that can't be read.
-            let certificate = tls.as_ref().and_then(|tls| py.detach(|| tls.certificate().ok()));
-            let certified_name = certificate.and_then(|it| it.identity).map(|(_, name)| name.to_string());
-            Client::builder(certified_name.unwrap_or(self.default_name))
+            let name = || tls.as_ref().map_or_else(values::process_name, values::certified_or_process_name);
+            Client::builder(py.detach(name))
         };
         // Addresses replace the LAN of a ticket or of the environment, as they replace the addresses there.
         let lan = (self.lan || !self.agents.is_empty()).then_some(self.lan);
@@ -148,7 +145,7 @@ pub(crate) fn connect(py: Python<'_>, settings: ClientSettings) -> PyResult<Call
 #[pyfunction]
 pub(crate) fn connect_local(
     py: Python<'_>,
-    name: String,
+    name: Option<String>,
     program: Option<PathBuf>,
     within: Option<f64>,
     like_a_fleet: bool,
@@ -163,7 +160,8 @@ pub(crate) fn connect_local(
     }
     process.connect_client(py, async move {
         #[expect(clippy::disallowed_methods, reason = "decides only how long the caller waits")]
-        let connected = tokio::time::timeout(within, local.connect(name)).await;
+        let connected =
+            tokio::time::timeout(within, local.connect(name.unwrap_or_else(values::process_name))).await;
         let client = connected.map_err(|_| {
             Failure::unavailable(
                 Diagnostic::of(format!("the cluster of this machine has not answered within {within:?}"))
@@ -199,86 +197,33 @@ pub(crate) fn init_cluster(py: Python<'_>, settings: ClientSettings, holders_gon
 #[pyo3(from_item_all)]
 pub(crate) struct AgentSettings {
     from_env: bool,
-    name: Option<String>,
-    listen: Option<String>,
-    discover: Option<Vec<String>>,
+    /// The names and texts of the settings that flags and variables have, too.
+    texts: Vec<(String, OsString)>,
     peers: Vec<Py<Peers>>,
-    lan: Option<bool>,
-    expect: Option<usize>,
-    cluster_name: Option<String>,
-    founders: Option<Vec<String>>,
-    join: Option<Vec<String>>,
-    advertise: Option<String>,
-    data_dir: Option<PathBuf>,
-    profile: Option<String>,
-    ttl: Option<f64>,
-    ttl_max: Option<f64>,
-    learner_only: Option<bool>,
-    zone: Option<String>,
-    leave_on_stop: Option<bool>,
-    voters_max: Option<usize>,
-    voters_min: Option<usize>,
-    dead_after: Option<f64>,
-    forget_after: Option<f64>,
-    danger_holders_gone: bool,
     start_within: Option<f64>,
     tls: Option<Certificates>,
     secret: Option<SecretSource>,
-    allow_members: Option<Vec<String>>,
-    allow_clients: Option<Vec<String>>,
-    allow_readers: Option<Vec<String>>,
-    danger_plaintext: bool,
 }
 
 impl AgentSettings {
     /// Runs with the GIL, so no thread of Python changes the environment meanwhile.
     fn builder(self, py: Python<'_>) -> PyResult<AgentBuilder> {
-        let builder =
+        let mut builder =
             if self.from_env { AgentBuilder::from_env().map_err(rejected)? } else { AgentBuilder::default() };
+        for (name, text) in self.texts {
+            builder = values::set(builder, &name, text).map_err(|why| {
+                rejected(Diagnostic::of(format!("the argument `{name}` can't be used")).because(why))
+            })?;
+        }
+
         Ok(self
             .peers
             .iter()
             .fold(builder, |builder, peers| builder.peers(&peers.borrow_mut(py).list()))
             .share_runtime(true)
-            .with(self.lan, AgentBuilder::lan)
-            .with(self.name, AgentBuilder::name)
-            .with(self.listen, AgentBuilder::listen)
-            .with(self.discover, AgentBuilder::discover)
-            .with(self.expect, AgentBuilder::expect)
-            .with(self.cluster_name, AgentBuilder::cluster_name)
-            .with(self.founders, AgentBuilder::founders)
-            .with(self.join, AgentBuilder::join)
-            .with(self.advertise, AgentBuilder::advertise)
-            .with(self.data_dir, AgentBuilder::data_dir)
-            .with(self.profile.as_deref().map(timing).transpose()?, AgentBuilder::timing)
-            .with(self.ttl.map(duration).transpose()?, AgentBuilder::ttl)
-            .with(self.ttl_max.map(duration).transpose()?, AgentBuilder::ttl_max)
-            .with(self.danger_holders_gone.then_some(()), |builder, ()| builder.danger_holders_gone())
-            .with(self.learner_only, AgentBuilder::learner_only)
-            .with(self.zone, AgentBuilder::zone)
-            .with(self.leave_on_stop, AgentBuilder::leave_on_stop)
-            .with(self.voters_max, AgentBuilder::voters_max)
-            .with(self.voters_min, AgentBuilder::voters_min)
-            .with(self.dead_after.map(duration).transpose()?, AgentBuilder::dead_after)
-            .with(self.forget_after.map(duration).transpose()?, AgentBuilder::forget_after)
             .with(self.start_within.map(duration).transpose()?, AgentBuilder::start_within)
             .with(self.tls.map(Tls::from), AgentBuilder::tls)
-            .with(self.secret.map(|secret| secret.read(py)).transpose()?, AgentBuilder::secret)
-            .with(self.danger_plaintext.then_some(()), |builder, ()| builder.danger_plaintext())
-            .with(self.allow_members, |builder, names| builder.allow(Role::Member, names))
-            .with(self.allow_clients, |builder, names| builder.allow(Role::Client, names))
-            .with(self.allow_readers, |builder, names| builder.allow(Role::Reader, names)))
-    }
-}
-
-fn timing(profile: &str) -> PyResult<Timing> {
-    match profile {
-        "default" => Ok(Timing::default()),
-        "fast_lan" => Ok(Timing::fast_lan()),
-        "wan" => Ok(Timing::wan()),
-        other => Err(PyValueError::new_err(format!(
-            "the profile is {other:?}; it must be 'default', 'fast_lan' or 'wan'"
-        ))),
+            .with(self.secret.map(|secret| secret.read(py)).transpose()?, AgentBuilder::secret))
     }
 }
 

@@ -145,5 +145,5 @@ def test_name_of_the_wrong_type_is_a_plain_type_error(agents: Agents, client: Cl
 
 
 def test_former_limit_is_refused_and_names_its_successor() -> None:
-    with pytest.raises(leasehold.Rejected, match="give its value to ttl_max"):
+    with pytest.raises(leasehold.Rejected, match="give its value to `ttl_max`"):
         leasehold.Agent("a", listen="127.0.0.1:1", founders="127.0.0.1:1", memory_ttl_max=60)

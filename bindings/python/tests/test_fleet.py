@@ -161,10 +161,6 @@ def test_wrong_settings_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
         Agent.from_env(expekt=3)
     with pytest.raises(leasehold.Rejected):
         Client.from_env()
-    for variable, argument in (("DANGER_PLAINTEXT", "danger_plaintext"), ("ALLOW_CLIENT", "allow_clients")):
-        with monkeypatch.context() as patch, pytest.raises(leasehold.Rejected, match=f"{argument} can't replace"):
-            patch.setenv(f"LEASEHOLD_{variable}", "1")
-            Agent.from_env(discover=address, **{argument: False if variable == "DANGER_PLAINTEXT" else "web"})
     monkeypatch.setenv("LEASEHOLD_EXPECT", "three")
     with pytest.raises(leasehold.Rejected, match="LEASEHOLD_EXPECT"):
         Agent.from_env(discover=address)

@@ -27,9 +27,6 @@ def test_settings_come_from_the_environment(monkeypatch):
     monkeypatch.setenv("LEASEHOLD_VOTERS_MIN", "7")
     with pytest.raises(leasehold.Rejected, match="smallest number of voters is 7"):
         Agent.from_env(discover=free_addresses(1))
-    monkeypatch.setenv("LEASEHOLD_DANGER_HOLDERS_GONE", "true")
-    with pytest.raises(leasehold.Rejected, match="can't replace LEASEHOLD_DANGER_HOLDERS_GONE"):
-        Agent.from_env(danger_holders_gone=False)
 
 
 def test_refused_leave_says_that_it_has_ended_the_work_of_another_task(tmp_path):

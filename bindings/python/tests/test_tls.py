@@ -53,5 +53,5 @@ def test_certificates_protect_a_cluster(tmp_path: Path, monkeypatch: pytest.Monk
 
 @pytest.mark.parametrize("names", [[], (), ""])
 def test_empty_list_of_members_is_refused(names: list[str]) -> None:
-    with pytest.raises(leasehold.Rejected, match="allowed members.* is empty"):
+    with pytest.raises(leasehold.Rejected, match="(?s)allow_members.* is empty"):
         leasehold.Agent(discover=free_addresses(1), secret=leasehold.Secret.generate(), allow_members=names)

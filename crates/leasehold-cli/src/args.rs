@@ -12,7 +12,7 @@ use clap_complete::Shell;
 use leasehold::environment::values::parse_duration;
 
 pub(crate) use self::{
-    agent::{AgentArgs, LogFormat, Profile},
+    agent::{AgentArgs, LogFormat},
     connection::{ConnectArgs, SecretFileArgs, TlsArgs},
     run::{RunArgs, SignalTarget},
 };

@@ -74,10 +74,7 @@ impl Connector {
         let name = match (name, &cluster) {
             (Some(name), _) => name.to_owned(),
             (None, Some(Cluster { ticket: Some(ticket), .. })) => ticket.name().as_str().to_owned(),
-            (None, Some(Cluster { tls: Some(tls), .. })) => {
-                let certificate = tls.certificate().map_err(CliError::usage)?;
-                certificate.identity.map_or_else(process_name, |(_, name)| name.as_str().to_owned())
-            }
+            (None, Some(Cluster { tls: Some(tls), .. })) => values::certified_or_process_name(tls),
             (None, _) => process_name(),
         };
         let ticket = cluster.as_ref().and_then(|cluster| cluster.ticket.as_ref());

@@ -7,6 +7,7 @@ use std::{os::unix::fs::FileTypeExt as _, path::Path};
 
 use leasehold::{
     diagnostics::{Diagnose as _, Diagnostic, user},
+    environment::values::parse_names,
     http::values::{TOKEN_BYTES_MIN, parse_bearer_token},
     leases::look_alike,
     members::AgentName,
@@ -32,15 +33,12 @@ pub(crate) fn load(args: &AgentArgs, files: &mut Files) -> Result<Permissions, C
         (Role::Client, &args.allow_clients),
         (Role::Reader, &args.allow_readers),
     ] {
-        let names: Vec<&str> = items.iter().map(|name| name.trim()).filter(|name| !name.is_empty()).collect();
-        // Without a list, every name would be accepted.
-        if names.is_empty() && !items.is_empty() {
-            return Err(CliError::usage(format!(
-                "--allow-{role} is empty, perhaps because of an unset variable"
-            ))
-            .help(format!("give a name, or leave the flag out to accept every {role}")));
+        if items.is_empty() {
+            continue;
         }
-        for name in names {
+        let names = parse_names(&items.join(","))
+            .map_err(|why| CliError::usage(format!("--allow-{role} can't be used")).because(why))?;
+        for name in &names {
             warn_about(name);
             let name = AgentName::new(name).map_err(CliError::usage)?;
             permissions = permissions.certificate(role, name, LeasePermissions::all());

@@ -5,23 +5,13 @@ from __future__ import annotations
 import inspect
 import logging
 import os
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Literal
 
 from . import _native
-from ._arguments import (
-    Duration,
-    address_list,
-    expanded_path,
-    name_list,
-    refuse_secret,
-    seconds,
-    timeout_seconds,
-    variable_is_on,
-)
+from ._arguments import Duration, expanded_path, refuse_secret, seconds, timeout_seconds
 from ._cluster import Cluster, Tls, check_name, checked_cluster_name, warn_of_unknown_variables
 from ._coroutines import begins_even_if_cancelled
-from ._errors import Rejected
 from ._events import result, wait
 from ._file_calls import in_thread
 from ._greenlets import refuse_eventlet
@@ -34,64 +24,56 @@ from ._secret import Secret, given_secret
 if TYPE_CHECKING:
     from typing_extensions import Self
 
-_DANGERS = ("danger_plaintext", "danger_holders_gone")
+_DURATIONS = ("ttl", "ttl_max", "dead_after", "forget_after")
 
 
-def _start_agent(from_env: bool, given: dict[str, Any]) -> _native.Handle:
+def _text(name: str, value: Any) -> str:
+    """An argument of `Agent` as the text of its flag, which the library reads."""
+    if name == "data_dir":
+        return expanded_path(value)
+    if name == "cluster_name":
+        return checked_cluster_name(value)
+    if isinstance(value, str):
+        return refuse_secret(value, f"the argument `{name}`")
+    if name in _DURATIONS:
+        return f"{seconds(value):.9f}s"
+    if isinstance(value, Mapping):
+        return _text(name, [f"{quota}={number}" for quota, number in value.items()])
+    if not isinstance(value, Iterable):
+        return str(value)
+
+    # Its parts would be admitted as two names.
+    items = list(value)
+    if name.startswith("allow_") and any("," in item for item in items):
+        raise ValueError(f"a name in `{name}` has a comma; give each name as an item of its own")
+    return _text(name, ",".join(items))
+
+
+def _start_agent(from_env: bool, arguments: dict[str, Any]) -> _native.Handle:
     """Starts an agent with these arguments of `Agent`. A missing one has its default, or comes from the environment."""
     refuse_eventlet()
+    given = {name: value for name, value in arguments.items() if value is not None}
     check_name(given.get("name"))
-    if given.get("memory_ttl_max") is not None:
-        raise Rejected(
-            "the setting memory_ttl_max is gone; give its value to ttl_max (--ttl-max), "
-            "which limits the ttl also with data directories"
-        )
 
-    conversions: list[tuple[str, Callable[[Any], object]]] = [
-        ("name lan expect profile learner_only zone leave_on_stop voters_max voters_min", lambda value: value),
-        ("cluster_name", checked_cluster_name),
-        ("listen advertise", lambda address: refuse_secret(address, "an address").strip()),
-        ("discover founders join", address_list),
-        ("allow_members allow_clients allow_readers", name_list),
-        ("data_dir", expanded_path),
-        ("ttl ttl_max dead_after forget_after", seconds),
-        ("start_within", timeout_seconds),
-        ("tls", Tls._fields),
-    ]
-    settings: dict[str, Any] = {
-        key: None if given.get(key) is None else convert(given[key])
-        for keys, convert in conversions
-        for key in keys.split()
+    tls = given.pop("tls", None)
+    settings = {
+        "from_env": from_env,
+        "peers": native_lists(given.pop("peers", ())),
+        "secret": given.pop("secret", None),
+        "start_within": timeout_seconds(given.pop("start_within", None)),
+        "tls": tls and tls._fields(),
     }
-    settings["peers"] = native_lists(given.get("peers", ()))
-    settings["secret"] = given_secret(given.get("secret"), given.get("secret_file"))
-    settings.update({switch: given.get(switch, False) for switch in _DANGERS})
-    settings["from_env"] = from_env
+    texts = {name: _text(name, value) for name, value in given.items()}
+
     # Before the start, because a signal can end the process during it.
     close_at_exit()
     wait(_native.finish_stops(False))
-    handle = wait(_native.start_agent(settings))
+    handle = wait(_native.start_agent(settings | {"texts": list(texts.items())}))
     if (port := handle.port()) is not None:
         close_listener_after_fork(port)
-    if data_dir := settings["data_dir"] or (from_env and os.environ.get("LEASEHOLD_DATA_DIR")):
+    if data_dir := texts.get("data_dir") or (from_env and os.environ.get("LEASEHOLD_DATA_DIR")):
         close_after_fork(expanded_path(data_dir))
     return handle
-
-
-def _refuse_weaker_variables(given: dict[str, Any]) -> None:
-    """The builder can only add to these variables, so the agent would admit more than the arguments say."""
-    conflicts = [
-        (f"allow_{role}s", variable)
-        for role in ("member", "client", "reader")
-        if f"allow_{role}s" in given and os.environ.get(variable := f"LEASEHOLD_ALLOW_{role.upper()}")
-    ]
-    conflicts += [
-        (switch, variable)
-        for switch in _DANGERS
-        if not given.get(switch, True) and variable_is_on(variable := f"LEASEHOLD_{switch.upper()}")
-    ]
-    for argument, variable in conflicts:
-        raise Rejected(f"the argument {argument} can't replace {variable}; remove one of them")
 
 
 class Agent(Cluster):
@@ -137,6 +119,7 @@ class Agent(Cluster):
     - `join`: short for `discover` without `expect`. The list must have this agent, unless it is `learner_only`.
     - `data_dir`: the directory for the agent's log. Without one, the agent keeps everything in memory.
     - `profile`: the timing of the cluster, the same for all agents. `"wan"` is for agents that are far apart.
+    - `quotas`: limits what clients may use, as in `{"leases": 50_000}`. `leasehold agent --help` lists them.
     - `ttl`: the default ttl of this agent's leases, in seconds.
     - `memory_ttl_max`: refused; use `ttl_max`.
     - `learner_only`: whether the agent never votes.
@@ -175,7 +158,8 @@ class Agent(Cluster):
         join: str | Iterable[str] = (),
         advertise: str | None = None,
         data_dir: str | os.PathLike[str] | None = None,
-        profile: Literal["default", "fast_lan", "wan"] = "default",
+        profile: Literal["default", "fast-lan", "fast_lan", "wan"] = "default",
+        quotas: str | Mapping[str, int] | None = None,
         ttl: Duration | None = None,
         memory_ttl_max: Duration | None = None,
         learner_only: bool = False,
@@ -194,7 +178,7 @@ class Agent(Cluster):
     ) -> None:
         # Tools for errors record the local variables of each frame.
         secret, secret_file = given_secret(secret, secret_file), None
-        given = {key: value for key, value in locals().items() if key != "self"}
+        given = {key: value for key, value in locals().items() if key not in ("self", "__class__")}
         super().__init__(_start_agent(False, given))
 
     @classmethod
@@ -206,12 +190,9 @@ class Agent(Cluster):
         begins with `LEASEHOLD_` gets a warning in the log. So does one that has no effect here, such as
         `LEASEHOLD_HTTP`: only `serve_http` opens that port. A misspelt variable such as `LEASEHOLD_DATADIR` raises
         `Rejected`, unless the right one is set.
-
-        The `allow_` arguments, and `False` for a `danger_` argument, raise `Rejected` if their variable is set.
         """
         inspect.signature(Agent).bind(**settings)  # Raises `TypeError` for an unknown argument.
         settings["secret"] = given_secret(settings.pop("secret", None), settings.pop("secret_file", None))
-        _refuse_weaker_variables(settings)
         warn_of_unknown_variables()
         for warning in _native.unread_agent_variables():
             logging.getLogger("leasehold").warning("%s", warning)

@@ -12,8 +12,6 @@ from typing import Any, overload
 from ._errors import Rejected
 from ._file_calls import outside_loop
 
-_TRUE = ("1", "true", "yes", "on")
-
 Duration = float | timedelta
 """A number of seconds, or a `timedelta`."""
 
@@ -65,20 +63,6 @@ def address_list(addresses: str | Iterable[str]) -> list[str]:
     texts = [refuse_secret(text, "an address") for text in texts]
     # A file from a Windows editor begins with a byte order mark.
     return [address for text in texts for address in re.findall(r"[^,\s\ufeff]+", text)]
-
-
-def variable_is_on(name: str) -> bool:
-    """Whether this environment variable is true, as the library reads it."""
-    return os.environ.get(name, "").strip().lower() in _TRUE
-
-
-def name_list(names: str | Iterable[str]) -> list[str]:
-    """Commas separate the names in a string. Spaces around a name don't belong to it."""
-    if isinstance(names, str):
-        names = names.split(",") if names else []
-    stripped = [name.strip() for name in names]
-    # An empty list allows every certificate. So a list of empty names stays as it is, and allows none.
-    return [name for name in stripped if name] or stripped
 
 
 @outside_loop

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import socket
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
@@ -45,10 +44,6 @@ class Client(Cluster):
         return cls(await result(await in_thread(lambda: _connect_from_env(agents, name, connect_within))))
 
 
-def _default_name() -> str:
-    return f"{socket.gethostname()}/{os.getpid()}"
-
-
 def _client_settings(
     agents: str | Iterable[str],
     name: str | None,
@@ -74,7 +69,6 @@ def _client_settings(
         "lan": lan,
         "name": name,
         "cluster_name": None if cluster_name is None else checked_cluster_name(cluster_name),
-        "default_name": _default_name(),
         "connect_within": LONGEST_TIMEOUT if limit is None else limit,
         "tls": tls and tls._fields(),
         "secret": secret,
@@ -172,7 +166,7 @@ def _connect_local(
     check_name(name)
     # Without the program, the library would run the agent in this process, where a fork would inherit its locks.
     program = _program("the cluster of this machine")
-    return _native.connect_local(_default_name() if name is None else name, program, within, like_a_fleet)
+    return _native.connect_local(name, program, within, like_a_fleet)
 
 
 def local(*, name: str | None = None) -> Client:

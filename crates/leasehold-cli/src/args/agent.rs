@@ -1,11 +1,14 @@
 //! The flags of `agent`. Their variables are in `variables.rs`.
+//!
+//! A field that has the name of one of the library's settings needs no further code: the library checks and reads its text.
 
-use std::{path::PathBuf, time::Duration};
+use std::path::PathBuf;
 
-use clap::{Args, ValueEnum};
-use leasehold::environment::values::{QuotaList, parse_count, parse_duration, parse_quotas};
+use clap::{Arg, Args, ValueEnum};
+use leasehold::{AgentBuilder, environment::values};
 
-use super::{SecretFileArgs, TlsArgs, help_layout::SECURITY};
+use super::{SecretFileArgs, TlsArgs, connection::Origins, help_layout::SECURITY};
+use crate::error::CliError;
 
 pub(super) const HELP: &str = "\
 The agent prints one line, `ready …`, on standard output when it serves. It
@@ -94,7 +97,11 @@ const MEMBERSHIP: &str = "Membership";
 const MONITORING: &str = "HTTP and logs";
 
 #[derive(Args)]
+#[command(mut_args = check_with_library)]
+#[expect(dead_code, reason = "`builder` reads the texts of most flags by their names")]
 pub(crate) struct AgentArgs {
+    #[command(flatten)]
+    origins: Origins,
     /// DNS names or addresses of all agents
     ///
     /// They must list every running agent with its own address, also this one, and also while it is unready or stopping. Give every
@@ -107,18 +114,12 @@ pub(crate) struct AgentArgs {
         value_name = "HOST:PORT,…",
         help_heading = CLUSTER
     )]
-    pub(crate) discover: Vec<String>,
+    discover: Vec<String>,
     /// Form a cluster when N agents are listed
     ///
     /// The list of --discover must have at least N agents, and all of them must answer [default: wait for `leasehold init`]
-    #[arg(
-        long,
-        value_parser = parse_count,
-        conflicts_with_all = ["founders", "join"],
-        value_name = "N",
-        help_heading = CLUSTER
-    )]
-    pub(crate) expect: Option<usize>,
+    #[arg(long, conflicts_with_all = ["founders", "join"], value_name = "N", help_heading = CLUSTER)]
+    expect: Option<String>,
     /// Find the other agents with mDNS
     ///
     /// It reaches this machine's links. It needs only the secret, and `leasehold init --lan` once
@@ -129,7 +130,7 @@ pub(crate) struct AgentArgs {
     /// It names this deployment. Give every agent the same. Callers without a name are accepted, so a running cluster can get one in a
     /// rolling restart. Give it to the clients last: they refuse an agent without it [default with --lan: lan]
     #[arg(long, value_name = "NAME", help_heading = CLUSTER)]
-    pub(crate) cluster_name: Option<String>,
+    cluster_name: Option<String>,
     /// Short for --discover with --expect of all
     ///
     /// List every agent that may vote, and give every agent the same
@@ -140,24 +141,24 @@ pub(crate) struct AgentArgs {
         value_name = "HOST:PORT,…",
         help_heading = CLUSTER
     )]
-    pub(crate) founders: Vec<String>,
+    pub(super) founders: Vec<String>,
     /// Short for --discover without --expect
     ///
     /// The list must have this agent, too, unless it has --learner-only. With --lan, the addresses are further hints
     #[arg(long, value_delimiter = ',', value_name = "HOST:PORT,…", help_heading = CLUSTER)]
-    pub(crate) join: Vec<String>,
+    join: Vec<String>,
 
     /// Keep the log on disk instead of in memory
     ///
     /// The directory also has the agent's identity. In memory, the leases are lost if a majority of the agents stops at once, and no
     /// two agents may have the same name
     #[arg(long, value_name = "DIR", help_heading = THIS_AGENT)]
-    pub(crate) data_dir: Option<PathBuf>,
+    data_dir: Option<PathBuf>,
     /// The name that its leases show as holder
     ///
     /// [default: that in the certificate, or of the host]
     #[arg(long, help_heading = THIS_AGENT)]
-    pub(crate) name: Option<String>,
+    name: Option<String>,
     /// The address to listen on
     ///
     /// An IPv6 address has brackets, and `[::]:7100` also accepts IPv4 [default with --discover: all interfaces, at the first free port
@@ -218,88 +219,71 @@ pub(crate) struct AgentArgs {
     /// The ttl of leases that ask for no other one
     ///
     /// [default: 10s, or 30s with --profile wan]
-    #[arg(long, value_parser = parse_duration, value_name = "DURATION", help_heading = LEASES)]
-    pub(crate) ttl: Option<Duration>,
+    #[arg(long, value_name = "DURATION", help_heading = LEASES)]
+    ttl: Option<String>,
     /// The longest ttl, and the bootstrap wait
     ///
     /// A new cluster grants nothing for this long, so that no name has two holders after a loss of all data. Give every agent the same.
     /// With data directories and without --expect, the default sets only the wait [default: 10s, or 30s with --profile wan]
-    #[arg(long, value_parser = parse_duration, value_name = "DURATION", help_heading = LEASES)]
-    pub(crate) ttl_max: Option<Duration>,
-    // Ignoring it would make a new cluster wait less long than the leases last.
-    #[arg(long, value_parser = refuse_memory_ttl_max, value_name = "DURATION", hide = true)]
-    memory_ttl_max: Option<Duration>,
+    #[arg(long, value_name = "DURATION", help_heading = LEASES)]
+    ttl_max: Option<String>,
+    // The library refuses it, and names its successor.
+    #[arg(long, value_name = "DURATION", hide = true)]
+    memory_ttl_max: Option<String>,
     /// Dangerous: skip the bootstrap wait
     ///
     /// You vouch that no lease of an earlier cluster is held whenever this agent forms a new one, which may repeat a job's slot. For tests; needs --data-dir
     #[arg(long, help_heading = LEASES, hide_short_help = true)]
-    pub(crate) danger_holders_gone: bool,
+    danger_holders_gone: bool,
     /// Timeouts of the cluster
     ///
-    /// Give every agent the same profile
-    #[arg(long, value_enum, default_value_t = Profile::Default, help_heading = LEASES)]
-    pub(crate) profile: Profile,
+    /// Give every agent the same. `default` is for a data centre: a new leader takes over in about 0.8 s. `fast-lan` is for one network
+    /// segment and fast disks: about 0.3 s. `wan` is for agents far apart: fewer heartbeats, and a longer ttl
+    #[arg(long, value_name = "default|fast-lan|wan", help_heading = LEASES)]
+    profile: Option<String>,
     /// Limit what clients may use
     ///
     /// For example leases=50000; see below
-    #[arg(
-        long = "quota",
-        value_parser = parse_quotas,
-        value_name = "NAME=N,…",
-        help_heading = LEASES,
-        hide_short_help = true
-    )]
-    pub(crate) quotas: Vec<QuotaList>,
+    #[arg(long = "quota", value_name = "NAME=N,…", help_heading = LEASES, hide_short_help = true)]
+    quotas: Vec<String>,
 
     /// Never vote
     #[arg(long, help_heading = MEMBERSHIP)]
-    pub(crate) learner_only: bool,
+    learner_only: bool,
     /// The machine, rack or site of this agent
     ///
     /// The leader spreads the votes so that the cluster survives the loss of any one zone. That takes three zones or more
     /// [default: the host of the agent's address]
     #[arg(long, value_name = "LABEL", help_heading = MEMBERSHIP)]
-    pub(crate) zone: Option<String>,
+    zone: Option<String>,
     /// Leave the cluster for good at SIGTERM or SIGINT
     ///
     /// The effect is that of `leasehold leave`, however few voters remain
     #[arg(long, help_heading = MEMBERSHIP)]
-    pub(crate) leave_on_stop: bool,
+    leave_on_stop: bool,
     /// The largest number of voters
     ///
     /// The leader's setting applies [default: 5]
-    #[arg(long, value_parser = parse_count, value_name = "N", help_heading = MEMBERSHIP)]
-    pub(crate) voters_max: Option<usize>,
+    #[arg(long, value_name = "N", help_heading = MEMBERSHIP)]
+    voters_max: Option<String>,
     /// Keep N voters when agents stop or die, or zones are uneven
     ///
     /// With data directories, any majority of them can then restart the cluster. Fewer than that majority grant nothing. Give every
     /// agent the same odd number, up to --voters-max. It doesn't hold back `leave`, `remove`, --leave-on-stop, or the shutdown of an
     /// agent in memory [default: at a stop, that of --expect, or 3]
-    #[arg(long, value_parser = parse_count, value_name = "N", help_heading = MEMBERSHIP)]
-    pub(crate) voters_min: Option<usize>,
+    #[arg(long, value_name = "N", help_heading = MEMBERSHIP)]
+    voters_min: Option<String>,
     /// Take the vote of a voter that is silent for this long
     ///
     /// The leader's setting applies, and replaces both default times. A voter that is only slow, or whose disk hangs, has the longer
     /// time [default: 30s; if a learner can take the vote, about 3s, or more with --profile wan]
-    #[arg(
-        long,
-        value_parser = parse_duration,
-        value_name = "DURATION",
-        help_heading = MEMBERSHIP,
-        hide_short_help = true
-    )]
-    pub(crate) dead_after: Option<Duration>,
+    #[arg(long, value_name = "DURATION", help_heading = MEMBERSHIP, hide_short_help = true)]
+    dead_after: Option<String>,
     /// Remove a learner that is silent for this long
     ///
     /// The leader's setting applies. [default: 5m]
-    #[arg(
-        long,
-        value_parser = parse_duration,
-        value_name = "DURATION",
-        help_heading = MEMBERSHIP,
-        hide_short_help = true
-    )]
-    pub(crate) forget_after: Option<Duration>,
+    #[arg(long, value_name = "DURATION", help_heading = MEMBERSHIP, hide_short_help = true)]
+    forget_after: Option<String>,
 
     /// Answer HTTP: leases, health checks and metrics
     #[arg(long, value_name = "HOST:PORT", help_heading = MONITORING)]
@@ -332,19 +316,33 @@ pub(crate) enum LogFormat {
     Json,
 }
 
-/// See [`leasehold::settings::Timing`].
-#[derive(Clone, Copy, ValueEnum)]
-pub(crate) enum Profile {
-    /// A data centre: a new leader takes over in about 0.8 s
-    Default,
-    /// One network segment and fast disks: about 0.3 s
-    FastLan,
-    /// For agents far apart: fewer heartbeats, and a longer ttl
-    Wan,
+impl AgentArgs {
+    /// An agent with these settings, and without credentials or a file of permissions.
+    pub(crate) fn builder(&self) -> Result<AgentBuilder, CliError> {
+        let mut builder = AgentBuilder::default();
+        for name in values::setting_names() {
+            // The field has the path with its `~` and its variables expanded.
+            let text = match name {
+                "data_dir" => self.data_dir.as_ref().map(|path| path.as_os_str()),
+                _ => self.origins.text_of(name),
+            };
+            let Some(text) = text else { continue };
+            builder = values::set(builder, name, text)
+                .map_err(|why| CliError::usage(format!("the setting `{name}` can't be used")).because(why))?;
+        }
+        Ok(builder)
+    }
 }
 
-fn refuse_memory_ttl_max(_: &str) -> Result<Duration, &'static str> {
-    Err(
-        "this setting is gone; give its value to --ttl-max (LEASEHOLD_TTL_MAX), which limits the ttl also with data directories",
-    )
+/// Lets clap refuse what the library would, so that the error names the flag, the variable or the line of the file.
+fn check_with_library(flag: Arg) -> Arg {
+    let Some(name) = values::setting_names().find(|name| flag.get_id() == name) else { return flag };
+
+    // Switches and paths have parsers of their own, and one item says too little about its list.
+    if !flag.get_action().takes_values() || name == "data_dir" || flag.get_value_delimiter().is_some() {
+        return flag;
+    }
+    flag.value_parser(move |text: &str| {
+        values::set(AgentBuilder::default(), name, text).map(|_| text.to_owned())
+    })
 }

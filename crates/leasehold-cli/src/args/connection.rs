@@ -1,6 +1,10 @@
 //! The flags for connections: addresses, secrets, tickets and certificates.
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::{
+    collections::BTreeMap,
+    ffi::{OsStr, OsString},
+    path::PathBuf,
+};
 
 use clap::{ArgMatches, Args, FromArgMatches, parser::ValueSource};
 
@@ -76,20 +80,27 @@ pub(crate) struct TlsArgs {
 
 /// Whether each value comes from the command line, from a variable or from the file. This decides between a flag and a
 /// variable that has no flag. It must be the first field of its struct, because clap removes the values that it has read.
-pub(crate) struct Origins(BTreeMap<String, ValueSource>);
+pub(crate) struct Origins(BTreeMap<String, (ValueSource, OsString)>);
 
 impl Origins {
     /// The origin of the field with this name. A larger one takes precedence.
     pub(crate) fn of(&self, field: &str) -> Option<ValueSource> {
-        self.0.get(field).copied()
+        self.0.get(field).map(|(origin, _)| *origin)
+    }
+
+    /// The values of that field as they were written there, with commas between them.
+    pub(super) fn text_of(&self, field: &str) -> Option<&OsStr> {
+        self.0.get(field).map(|(_, text)| text.as_os_str())
     }
 }
 
 impl FromArgMatches for Origins {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let origins =
-            matches.ids().filter_map(|id| Some((id.to_string(), matches.value_source(id.as_str())?)));
-        Ok(Self(origins.collect()))
+        let origin = |id: &clap::Id| {
+            let text = Vec::from_iter(matches.get_raw(id.as_str())?).join(OsStr::new(","));
+            Some((id.to_string(), (matches.value_source(id.as_str())?, text)))
+        };
+        Ok(Self(matches.ids().filter_map(origin).collect()))
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {

@@ -5,17 +5,15 @@ mod reload;
 use std::convert::identity;
 
 use leasehold::{
-    Agent, AgentBuilder,
+    Agent,
     diagnostics::Diagnostic,
-    environment::unknown_variables,
-    security::{Secret, Tls},
-    settings::{Quotas, Timing},
+    environment::{unknown_variables, values},
 };
 use rustix::process::Signal;
 
 use self::reload::Sources;
 use crate::{
-    args::{AgentArgs, LogFormat, Profile},
+    args::{AgentArgs, LogFormat},
     credentials,
     error::{CliError, STORAGE_FAILED},
     http::HttpSettings,
@@ -45,13 +43,23 @@ pub(super) async fn serve_until(
     explain: fn(leasehold::errors::StartError) -> CliError,
     end: impl AsyncFnOnce(&Agent),
 ) -> Result<(), CliError> {
+    // Only a contradiction counts, because the flags may give the cluster.
+    values::is_local().map_err(CliError::usage)?;
+
     crate::open_files::raise_limit();
     let http = HttpSettings::new(&args)?;
     let (secret, tls) = (credentials::secret(&args.secret)?, credentials::certificates(&args.tls)?);
     let mut files = Files::default();
     // Before signals are handled, so that they can end the wait for a pipe.
-    let builder =
-        builder(&args, secret.clone(), tls.clone()).permissions(permissions::load(&args, &mut files)?);
+    let permissions = permissions::load(&args, &mut files)?;
+    let mut builder = args.builder()?.share_runtime(true).permissions(permissions);
+    if let Some(secret) = &secret {
+        builder = builder.secret(secret.clone());
+    }
+    if let Some(tls) = &tls {
+        builder = builder.tls(tls.clone());
+    }
+
     let mut signals = Signals::listen(&[Signal::TERM, Signal::INT])?;
     // Also after `nohup`, which ignores the signal.
     let hangups = Signals::listen_always([Signal::HUP])?;
@@ -136,78 +144,4 @@ async fn stop(agent: &Agent, signal: Option<Signal>) {
     }
     service_manager::notify_stopping();
     agent.shutdown().await;
-}
-
-fn builder(args: &AgentArgs, secret: Option<Secret>, tls: Option<Tls>) -> AgentBuilder {
-    let timing = match args.profile {
-        Profile::Default => Timing::default(),
-        Profile::FastLan => Timing::fast_lan(),
-        Profile::Wan => Timing::wan(),
-    };
-    let mut quotas = Quotas::default();
-    for (name, value) in args.quotas.iter().flatten() {
-        quotas.set(name, *value);
-    }
-    let mut builder = AgentBuilder::default()
-        .share_runtime(true)
-        .discover(&args.discover)
-        .lan(args.lan)
-        .founders(&args.founders)
-        .join(&args.join)
-        .learner_only(args.learner_only)
-        .leave_on_stop(args.leave_on_stop)
-        .timing(timing)
-        .quotas(quotas);
-    if let Some(name) = &args.name {
-        builder = builder.name(name);
-    }
-    if let Some(name) = &args.cluster_name {
-        builder = builder.cluster_name(name);
-    }
-    if let Some(address) = &args.listen {
-        builder = builder.listen(address);
-    }
-    if let Some(count) = args.expect {
-        builder = builder.expect(count);
-    }
-    if let Some(ttl) = args.ttl_max {
-        builder = builder.ttl_max(ttl);
-    }
-    if let Some(secret) = secret {
-        builder = builder.secret(secret);
-    }
-    if let Some(tls) = tls {
-        builder = builder.tls(tls);
-    }
-    if args.tls.danger_plaintext {
-        builder = builder.danger_plaintext();
-    }
-    if let Some(zone) = &args.zone {
-        builder = builder.zone(zone);
-    }
-    if let Some(voters) = args.voters_max {
-        builder = builder.voters_max(voters);
-    }
-    if let Some(voters) = args.voters_min {
-        builder = builder.voters_min(voters);
-    }
-    if let Some(duration) = args.dead_after {
-        builder = builder.dead_after(duration);
-    }
-    if let Some(duration) = args.forget_after {
-        builder = builder.forget_after(duration);
-    }
-    if let Some(address) = &args.advertise {
-        builder = builder.advertise(address);
-    }
-    if let Some(dir) = &args.data_dir {
-        builder = builder.data_dir(dir);
-    }
-    if let Some(ttl) = args.ttl {
-        builder = builder.ttl(ttl);
-    }
-    if args.danger_holders_gone {
-        builder = builder.danger_holders_gone();
-    }
-    builder
 }

@@ -68,7 +68,8 @@ fn empty_item_is_refused_where_it_could_form_two_clusters_or_admit_everyone() {
     let agent = ["agent", "--name", "a", "--listen", &own, "--founder"];
     output(&[&agent[..], &[&format!("{own},")]].concat())
         .assert(2, &["founder", "is empty", "unset variable"]);
-    output(&[&agent[..], &[&own, "--allow-client", " ,"]].concat()).assert(2, &["--allow-client is empty"]);
+    output(&[&agent[..], &[&own, "--allow-client", " ,"]].concat())
+        .assert(2, &["--allow-client", "it is empty"]);
 }
 
 #[test]

@@ -27,7 +27,6 @@ fn flag_precedes_a_variable_and_that_the_file_also_if_they_exclude_each_other() 
             ("LOG_FORMAT", "json"),
             // These are meant for other commands.
             ("CONNECT", &dead),
-            ("LOCAL", "true"),
             ("NAME", "orders"),
         ];
         agent.envs(common.iter().chain(variables).map(|(name, value)| (format!("LEASEHOLD_{name}"), value)));
@@ -84,6 +83,11 @@ fn wrong_variable_is_named() {
     fail("agent", &[("EXPECT", "3")], &["--discover"]);
     fail("agent", &[("DISCOVER", &address), ("EXPECT", "0\r")], &["--expect"]);
     fail("agent", &[("DISCOVER", &address), ("TTL_MAX", "2s"), ("TTL", "3s")], &["--ttl-max"]);
+    fail(
+        "agent",
+        &[("LOCAL", "1"), ("DISCOVER", &address)],
+        &["LEASEHOLD_LOCAL", "LEASEHOLD_DISCOVER is set"],
+    );
     fail("status", &[("LOCAL", "1"), ("CONNECT", &address)], &["LEASEHOLD_CONNECT and LEASEHOLD_LOCAL"]);
     fail("status", &[("LOCAL", "1"), ("TICKET", "x")], &["--local", "a ticket"]);
     fail("status", &[("LOCAL", "1"), ("DISCOVER", &address)], &["--local", "LEASEHOLD_DISCOVER"]);

@@ -60,7 +60,7 @@ impl InitError {
         match reply {
             Ok(InitReply::Formed(cluster)) => Ok(cluster),
             Ok(InitReply::Exists(cluster)) => Err(Self::AlreadyFormed { cluster }),
-            Err(RequestError::Refused(detail)) => Err(Self::Refused { detail }),
+            Err(RequestError::Refused(detail)) => Err(Self::Refused { detail: detail.text }),
             Err(error) => Err(Self::Unavailable { detail: error.to_string() }),
         }
     }

@@ -194,7 +194,7 @@ impl Acquisition {
                 self.end_without_grant(reason).await
             }
             NextStep::GiveUp { detail } => {
-                Err(Box::pin(self.give_up(cancel, self.error_of(RequestError::Refused(detail)))).await)
+                Err(Box::pin(self.give_up(cancel, self.error_of(RequestError::Refused(detail.into())))).await)
             }
         }
     }
@@ -277,7 +277,7 @@ impl Acquisition {
             RequestError::Stopped(reason) => {
                 AcquireError::Stopped { detail: Detail::already_stopped(&reason) }
             }
-            RequestError::Refused(detail) => AcquireError::Refused { name, detail },
+            RequestError::Refused(detail) => AcquireError::Refused { name, detail: detail.text },
             RequestError::Unavailable(detail) => AcquireError::Unavailable { name, detail },
             RequestError::Unknown(detail) => AcquireError::Unknown { name, detail, ttl: self.ttl },
             other @ RequestError::NotLeader { .. } => {

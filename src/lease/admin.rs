@@ -167,7 +167,7 @@ impl ClusterHandle {
             (Err(RequestError::Stopped(detail)), _) => Err(RevokeError::Stopped { detail }),
             (Err(RequestError::Unavailable(detail)), _) => Err(RevokeError::Unavailable { name, detail }),
             (Err(RequestError::Refused(detail)), _) if !answer.repeated => {
-                Err(RevokeError::Refused { name, detail })
+                Err(RevokeError::Refused { name, detail: detail.text })
             }
             (Err(failure), _) => Err(RevokeError::Unknown { name, detail: failure.into() }),
             (Ok(other), _) => {
@@ -249,7 +249,7 @@ impl From<RequestError> for MemberError {
             failure if failure.cause() == Cause::LeasesReleased => {
                 Self::Partial { detail: failure.to_string() }
             }
-            RequestError::Refused(detail) => Self::Refused { detail },
+            RequestError::Refused(detail) => Self::Refused { detail: detail.text },
             RequestError::Stopped(detail) => Self::Stopped { detail },
             RequestError::Unknown(detail) => Self::Unknown { detail },
             other => Self::Unavailable { detail: other.into() },

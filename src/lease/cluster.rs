@@ -427,7 +427,7 @@ impl From<RequestError> for ReadError {
     fn from(failure: RequestError) -> Self {
         match failure {
             RequestError::Stopped(detail) => Self::Stopped { detail },
-            RequestError::Refused(detail) => Self::Refused { detail },
+            RequestError::Refused(detail) => Self::Refused { detail: detail.text },
             other => Self::Unavailable { detail: other.into() },
         }
     }

@@ -472,7 +472,9 @@ impl Lease {
         injected!(ReleaseAnsweredBeforeCommit => return Ok(()));
         match receiver.await.map(|answer| answer.result) {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(RequestError::Refused(detail))) => Err(ReleaseError::Refused { name: name(), detail }),
+            Ok(Err(RequestError::Refused(detail))) => {
+                Err(ReleaseError::Refused { name: name(), detail: detail.text })
+            }
             Ok(Err(failure)) => {
                 Err(ReleaseError::Unknown { name: name(), ttl: ttl(), detail: failure.into() })
             }
@@ -551,7 +553,7 @@ impl Lease {
 
     fn request_release(&self, exit_code: Option<i32>) -> Reply {
         if let Err(stopped) = self.context.requester.check_running() {
-            return Reply::failed(RequestError::Refused(stopped.to_string()));
+            return Reply::failed(RequestError::Refused(stopped.to_string().into()));
         }
         let name = self.grant.set().is_none().then_some(self.name());
         let release = PendingRelease::begin(&self.context, name, self.grant.id);

@@ -11,7 +11,7 @@ use crate::{
     codec,
     config::timers::MEASURED_DELAY_MAX,
     error::InitError,
-    rpc::{Call, NEEDS_FORMAT, REQUEST, Request, RequestError, Response, TimedRequest, code},
+    rpc::{Call, Cause, REQUEST, Request, RequestError, Response, TimedRequest, code},
     runtime::{self, clock::Clock},
     transport::{CallError, ConnectionClass, Payload, Peer, Transport},
     types::{ClusterId, user},
@@ -98,13 +98,13 @@ pub(crate) async fn try_ask_once(
             ),
         },
         Err(CallError::Refused { .. }) if is_too_old.load(Ordering::Relaxed) => {
-            RequestError::Refused(format!(
-                "{NEEDS_FORMAT} {needed}, and the agent at {} has an older release; upgrade every agent, and check with `leasehold status`",
+            RequestError::Refused(Cause::OldFormat.with(format!(
+                "this request needs format version {needed}, and the agent at {} has an older release; upgrade every agent, and check with `leasehold status`",
                 user(address)
-            ))
+            )))
         }
         Err(CallError::Refused { refusal, .. }) if refusal.code != code::NOT_SERVING => {
-            RequestError::Refused(format!("the agent at {} {refusal}", user(address)))
+            RequestError::Refused(format!("the agent at {} {refusal}", user(address)).into())
         }
         Err(error) => return Err(error),
     };

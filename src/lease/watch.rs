@@ -189,7 +189,7 @@ impl Cursor {
                     self.is_refused = true;
                     runtime::log_limited!(
                         warn,
-                        reason,
+                        reason = reason.text,
                         "a watch is refused, and reports no changes until that ends"
                     );
                 }

@@ -256,7 +256,7 @@ mod tests {
     #[test]
     fn call_returns_its_reply_or_the_failure() {
         assert_eq!(Call::read_index().reply(Response::Index(7)), Ok(7));
-        let failure = RequestError::Refused("no".to_owned());
+        let failure = RequestError::Refused("no".into());
         assert_eq!(Call::read_index().reply(Response::Failed(failure.clone())), Err(failure));
     }
 

@@ -2,8 +2,11 @@
 
 use std::{fmt, ops::Deref};
 
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
 use super::code;
 use crate::{
+    codec::Since,
     transport::{CallError, NotSentReason, error::RejectionCode},
     types::{Diagnose, Diagnostic},
 };
@@ -47,6 +50,8 @@ pub enum Cause {
     Rejected = 8,
     /// This process, or the agent that forwards for it, has too many calls under way.
     TooManyCalls = 9,
+    /// The request needs a format version that an agent of the cluster doesn't know yet.
+    OldFormat = 10,
     /// The agent or client of this process had stopped before the call, so nothing was sent.
     AlreadyStopped = 254,
     /// The response belongs to another kind of request, so asking again won't help.
@@ -55,7 +60,7 @@ pub enum Cause {
 
 impl Cause {
     /// Their numbers never change. Whoever gets another cause over the wire reads `Other`.
-    const ON_THE_WIRE: [Self; 9] = [
+    const ON_THE_WIRE: [Self; 10] = [
         Self::LeasesReleased,
         Self::Overloaded,
         Self::TooManyConnections,
@@ -65,6 +70,7 @@ impl Cause {
         Self::Starting,
         Self::Rejected,
         Self::TooManyCalls,
+        Self::OldFormat,
     ];
 
     pub(crate) fn of_call(error: &CallError) -> Self {
@@ -150,22 +156,17 @@ impl fmt::Display for Detail {
     }
 }
 
-/// The encoding of a detail with its cause.
-pub(super) mod with_cause {
-    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+/// The encoding of a detail, with its cause from this format version on.
+#[derive(Serialize, Deserialize)]
+pub(super) struct WithCause<const VERSION: u8>(String, #[serde(with = "Since::<VERSION>")] u8);
 
-    use super::{Cause, Detail};
-    use crate::{codec::Since, state_machine::BATCHES_VERSION};
-
-    #[derive(Serialize, Deserialize)]
-    struct Sent(String, #[serde(with = "Since::<BATCHES_VERSION>")] u8);
-
-    pub(crate) fn serialize<S: Serializer>(detail: &Detail, serializer: S) -> Result<S::Ok, S::Error> {
-        Sent(detail.text.clone(), detail.cause as u8).serialize(serializer)
+impl<const VERSION: u8> WithCause<VERSION> {
+    pub(super) fn serialize<S: Serializer>(detail: &Detail, serializer: S) -> Result<S::Ok, S::Error> {
+        Serialize::serialize(&Self(detail.text.clone(), detail.cause as u8), serializer)
     }
 
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Detail, D::Error> {
-        let Sent(text, number) = Sent::deserialize(deserializer)?;
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Detail, D::Error> {
+        let Self(text, number) = Deserialize::deserialize(deserializer)?;
         let known = Cause::ON_THE_WIRE.into_iter().find(|cause| *cause as u8 == number);
         Ok(Detail { cause: known.unwrap_or(Cause::Other), text })
     }

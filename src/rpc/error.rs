@@ -4,8 +4,12 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::cause::{Cause, Detail, only_text, with_cause};
-use crate::{transport::CallError, types::NodeId};
+use super::cause::{Cause, Detail, WithCause, only_text};
+use crate::{
+    state_machine::{BATCHES_VERSION, SLOTS_VERSION},
+    transport::CallError,
+    types::NodeId,
+};
 
 /// Why a request failed. Each variant says whether it may have had an effect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -18,13 +22,13 @@ pub(crate) enum RequestError {
     },
     /// No effect: no leader was found in time.
     #[error("{0}")]
-    Unavailable(#[serde(with = "with_cause")] Detail),
+    Unavailable(#[serde(with = "WithCause::<BATCHES_VERSION>")] Detail),
     /// It may have had an effect.
     #[error("{0}")]
-    Unknown(#[serde(with = "with_cause")] Detail),
+    Unknown(#[serde(with = "WithCause::<BATCHES_VERSION>")] Detail),
     /// No effect, and a retry won't help.
     #[error("{0}")]
-    Refused(String),
+    Refused(#[serde(with = "WithCause::<SLOTS_VERSION>")] Detail),
     /// No effect: the agent has stopped, or is stopping.
     #[error("{0}")]
     Stopped(#[serde(with = "only_text")] Detail),
@@ -35,8 +39,9 @@ impl From<RequestError> for Detail {
         match failure {
             RequestError::Unavailable(detail)
             | RequestError::Unknown(detail)
+            | RequestError::Refused(detail)
             | RequestError::Stopped(detail) => detail,
-            RequestError::NotLeader { .. } | RequestError::Refused(_) => failure.to_string().into(),
+            RequestError::NotLeader { .. } => failure.to_string().into(),
         }
     }
 }
@@ -46,7 +51,7 @@ impl From<&CallError> for RequestError {
     fn from(error: &CallError) -> Self {
         match error {
             CallError::Unknown { .. } => Self::Unknown(error.to_string().into()),
-            CallError::TooLarge { .. } => Self::Refused(error.to_string()),
+            CallError::TooLarge { .. } => Self::Refused(error.to_string().into()),
             // A refusal comes from the peer's handler, before the request had an effect.
             CallError::NotSent { .. } | CallError::Refused { .. } => {
                 Self::Unavailable(Cause::of_call(error).with(error))
@@ -54,9 +59,6 @@ impl From<&CallError> for RequestError {
         }
     }
 }
-
-/// The beginning of the refusal of a request that an agent, or a member of its cluster, is too old for.
-pub(crate) const NEEDS_FORMAT: &str = "this request needs format version";
 
 impl RequestError {
     /// The cause of a failure that may pass.
@@ -81,7 +83,7 @@ impl RequestError {
     /// old counts as an outage. The layers below must take that for a refusal, or they would wait without saying why.
     pub(crate) fn of_job(self) -> Self {
         match self {
-            Self::Refused(text) if text.starts_with(NEEDS_FORMAT) => Self::Unavailable(text.into()),
+            Self::Refused(detail) if detail.cause == Cause::OldFormat => Self::Unavailable(detail),
             other => other,
         }
     }

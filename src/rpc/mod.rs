@@ -20,7 +20,7 @@ mod watch_event;
 pub(crate) use self::{
     call::{Call, JoinReply, Page, Responses, first_page},
     cluster_history::ClusterHistory,
-    error::{NEEDS_FORMAT, RequestError},
+    error::RequestError,
     fleet::{
         CHECK_DIRECTORY, InitReply, Introduction, KnownCluster, LeasesSince, MEET, OlderLeases, Standing,
         StartId,

@@ -57,7 +57,7 @@ impl TtlLimit {
             Verdict::Above(limit) => Err(RequestError::Refused(format!(
                 "a ttl of {ttl:?} is too long: the longest in this cluster is {limit:?}; request a shorter one, which is \
                  renewed as long as you need it, or give all agents a longer limit (`ttl_max`, --ttl-max)"
-            ))),
+            ).into())),
         }
     }
 

@@ -47,7 +47,7 @@ use crate::{
     },
     config::Timing,
     raft::{ConfigChange, Consensus, FLEET_VERSION, LeaderInfo, Member, Membership, Seat},
-    rpc::{Cause, DirectoryEvidence, MemberReport, MemberRole, Request, RequestError, Response},
+    rpc::{Cause, Detail, DirectoryEvidence, MemberReport, MemberRole, Request, RequestError, Response},
     runtime::{self, Tasks, clock::Clock, lock},
     transport::Transport,
     types::{Moment, NodeId, limits::RECOVERY_INDEX_GAP, map_of, user},
@@ -90,7 +90,7 @@ pub(crate) struct MembershipManager {
     tasks: Tasks,
 }
 
-fn refused<T>(detail: impl Into<String>) -> Result<T, RequestError> {
+fn refused<T>(detail: impl Into<Detail>) -> Result<T, RequestError> {
     Err(RequestError::Refused(detail.into()))
 }
 

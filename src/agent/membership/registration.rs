@@ -290,7 +290,7 @@ impl Registration {
             return match self.join_call(membership).send(&*self.router, REQUEST_TIMEOUT).await.result {
                 Ok(JoinReply::Registered) => Ok(true),
                 Ok(JoinReply::Superseded) => Err(RegistrationError::Superseded),
-                Err(RequestError::Refused(detail)) => Err(RegistrationError::Refused(detail)),
+                Err(RequestError::Refused(detail)) => Err(RegistrationError::Refused(detail.text)),
                 Err(_) => Ok(false),
             };
         }
@@ -326,7 +326,9 @@ impl Registration {
             let failure = match answer {
                 Ok(Ok(JoinReply::Registered)) => return Ok(true),
                 Ok(Ok(JoinReply::Superseded)) => return Err(RegistrationError::Superseded),
-                Ok(Err(RequestError::Refused(detail))) => return Err(RegistrationError::Refused(detail)),
+                Ok(Err(RequestError::Refused(detail))) => {
+                    return Err(RegistrationError::Refused(detail.text));
+                }
                 Err(CallError::NotSent { reason, .. }) if reason.is_outdated_generation() => {
                     Hindrance::LaterGeneration
                 }

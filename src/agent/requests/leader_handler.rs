@@ -11,7 +11,7 @@ use crate::{
     codec::OLDEST_FORMAT_VERSION,
     config::Timing,
     raft::{Consensus, ConsensusError, Replica},
-    rpc::{Cause, NEEDS_FORMAT, Request, RequestError, Response, Slowdown},
+    rpc::{Cause, Request, RequestError, Response, Slowdown},
     runtime::clock::{self, Clock},
     state_machine::{Command, CommandError, Entry, Outcome, SETS_VERSION},
     transport::Transport,
@@ -64,10 +64,13 @@ impl LeaderHandler {
         self.lifecycle.check_serving()?;
         let command = match request {
             Request::Renew { leases } | Request::RenewInTerm { leases, .. } if leases.len() > RENEW_MAX => {
-                return Err(RequestError::Refused(format!(
-                    "the request renews {} leases, and the maximum is {RENEW_MAX}; split it",
-                    leases.len()
-                )));
+                return Err(RequestError::Refused(
+                    format!(
+                        "the request renews {} leases, and the maximum is {RENEW_MAX}; split it",
+                        leases.len()
+                    )
+                    .into(),
+                ));
             }
             Request::Renew { leases } => {
                 return Ok(Response::Renewed(self.lessor.renew(arrived, &leases, None).await?));
@@ -118,10 +121,13 @@ impl LeaderHandler {
                 return Ok(response);
             }
             Request::Batch(requests) if requests.len() > BATCHED_REQUESTS_MAX => {
-                return Err(RequestError::Refused(format!(
-                    "the batch has {} requests, and the maximum is {BATCHED_REQUESTS_MAX}; split it",
-                    requests.len()
-                )));
+                return Err(RequestError::Refused(
+                    format!(
+                        "the batch has {} requests, and the maximum is {BATCHED_REQUESTS_MAX}; split it",
+                        requests.len()
+                    )
+                    .into(),
+                ));
             }
             Request::Batch(requests) => {
                 return Ok(Response::Batch(self.propose(requests.into_iter().map(Command::from)).await));
@@ -131,16 +137,20 @@ impl LeaderHandler {
             Request::Cancel { lease_id } => Command::Cancel { lease_id },
             Request::Transfer { lease_id, to, attempt } => Command::Transfer { lease_id, to, attempt },
             Request::Revoke { reason, .. } if reason.len() > REASON_BYTES_MAX => {
-                return Err(RequestError::Refused(format!(
-                    "the reason has {} bytes, and the maximum is {REASON_BYTES_MAX}",
-                    reason.len()
-                )));
+                return Err(RequestError::Refused(
+                    format!("the reason has {} bytes, and the maximum is {REASON_BYTES_MAX}", reason.len())
+                        .into(),
+                ));
             }
             Request::Revoke { name, token, by, reason, successor } => {
                 Command::Revoke { name, token, by, reason, successor }
             }
             Request::SetMemoryBudget { bytes, seen } => Command::SetMemoryBudget { bytes, seen },
-            other => return Err(RequestError::Refused(format!("{other:?} is not a request to the leader"))),
+            other => {
+                return Err(RequestError::Refused(
+                    format!("{other:?} is not a request to the leader").into(),
+                ));
+            }
         };
         self.propose([command]).await.remove(0).map(Response::Outcome)
     }
@@ -179,7 +189,7 @@ impl LeaderHandler {
             return Err(RequestError::Unavailable(upgrade_needed(needed).into()));
         }
         if acquire.needs_durable_voters && !self.consensus.has_durable_majority() {
-            return Err(RequestError::Refused(FORGETS_RUNS.to_owned()));
+            return Err(RequestError::Refused(FORGETS_RUNS.into()));
         }
         if *allowed_ttl_ms == Some(acquire.ttl_ms) {
             return Ok(());
@@ -207,7 +217,7 @@ pub(super) fn upgrade_needed(needed: u8) -> String {
     match needed {
         SETS_VERSION => CommandError::NoSetsYet.to_string(),
         _ => format!(
-            "{NEEDS_FORMAT} {needed}, which the cluster uses only when all of its members \
+            "this request needs format version {needed}, which the cluster uses only when all of its members \
              know it; upgrade every agent, and check with `leasehold status`"
         ),
     }
@@ -218,7 +228,7 @@ impl From<ConsensusError> for RequestError {
         match error {
             // The caller finds the leader by itself.
             ConsensusError::NotLeader { .. } => Self::NotLeader { leader: None },
-            ConsensusError::Refused(quota) => Self::Refused(quota),
+            ConsensusError::Refused(quota) => Self::Refused(quota.into()),
             ConsensusError::Unknown(detail) => Self::Unknown(detail.into()),
             ConsensusError::Stopped(detail) => Self::Stopped(detail.into()),
         }

@@ -27,7 +27,7 @@ pub(super) async fn ask(
     within: Duration,
 ) -> Result<Response, RequestError> {
     if !matches!(request, Request::Status | Request::History { .. } | Request::Leave { .. }) {
-        return Err(RequestError::Refused("any agent answers this request; send it directly".to_owned()));
+        return Err(RequestError::Refused("any agent answers this request; send it directly".into()));
     }
     let address = address_of(node, member)?;
     match try_ask_once(transport, &address, request, within).await {

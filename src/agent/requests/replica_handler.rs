@@ -316,9 +316,9 @@ impl ReplicaHandler {
             Request::AppliedIndex => Response::Index(self.known_index()),
             Request::Status => Response::Status(Box::new(self.status())),
             Request::CheckDirectory(_) => {
-                return Err(RequestError::Refused("this request is outdated; upgrade the caller".to_owned()));
+                return Err(RequestError::Refused("this request is outdated; upgrade the caller".into()));
             }
-            other => return Err(RequestError::Refused(format!("{other:?} needs the leader"))),
+            other => return Err(RequestError::Refused(format!("{other:?} needs the leader").into())),
         })
     }
 

@@ -18,7 +18,7 @@ use crate::{
     config::Timing,
     lease::{Answer, Requester, UsualAnswers},
     raft::Replica,
-    rpc::{Request, RequestError, Response, StatusReport},
+    rpc::{Cause, Request, RequestError, Response, StatusReport},
     runtime::{self, BoxFuture, Either, Tasks, clock::Clock},
     state_machine::HolderInfo,
     types::{AgentName, ClusterId, LeaseId, LeaseScope, LeaseUse, Name, NodeId, Rights},
@@ -117,7 +117,7 @@ impl Router {
             }
             _ => return Ok(()),
         };
-        Err(RequestError::Refused(format!("the lease on {name:?} with token {token} {denial}")))
+        Err(RequestError::Refused(format!("the lease on {name:?} with token {token} {denial}").into()))
     }
 
     /// Refuses a request while the cluster has an older format version than it needs. Its leader might not understand it.
@@ -132,7 +132,7 @@ impl Router {
             return Ok(());
         }
 
-        Err(RequestError::Refused(upgrade_needed(needed)))
+        Err(RequestError::Refused(Cause::OldFormat.with(upgrade_needed(needed))))
     }
 
     /// Catches up with the leader before a request is sent, which has no effect if this fails.

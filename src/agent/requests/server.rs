@@ -106,7 +106,7 @@ fn respond<T: Serialize>(caller: &Caller, response: &T) -> Result<Bytes, Request
 fn response_for_caller(Answer { result, repeated, .. }: Answer) -> Response {
     let unknown = |detail: String| Response::Failed(RequestError::Unknown(detail.into()));
     match result {
-        Err(RequestError::Refused(detail)) if repeated => unknown(detail),
+        Err(RequestError::Refused(detail)) if repeated => unknown(detail.text),
         Ok(Response::Outcome(Outcome::AlreadyRevoked)) if repeated => {
             unknown("the lease has been revoked, perhaps by an earlier copy of this request".to_owned())
         }
@@ -211,7 +211,7 @@ impl AgentServer {
         let mut response = response_for_caller(node.queue().ask(&request, within).await);
         if let Response::Batch(results) = &mut response {
             for (position, denial) in denied {
-                results.insert(position.min(results.len()), Err(RequestError::Refused(denial)));
+                results.insert(position.min(results.len()), Err(RequestError::Refused(denial.into())));
             }
         }
         respond(caller, &response)
@@ -296,7 +296,7 @@ impl AgentServer {
         let (member, timed): (NodeId, TimedRequest) = decode(&payload)?;
         drop(payload);
         if let Err(denial) = timed.request.check_permission(&caller.rights, Some(&caller.agent)) {
-            return respond(caller, &Response::Failed(RequestError::Refused(denial)));
+            return respond(caller, &Response::Failed(RequestError::Refused(denial.into())));
         }
         let Serving { node, transport, .. } = &**self.serving()?;
         if member == node.id() {

@@ -192,7 +192,7 @@ async fn error_says_whether_the_request_may_have_had_an_effect() {
     // The agent may have forwarded the request before it stopped.
     assert_eq!(error(failed(RequestError::Stopped("".into()))).await, "unknown effect");
     assert_eq!(error(CallResult::Refused(code::MALFORMED)).await, "refused");
-    assert_eq!(error(failed(RequestError::Refused(String::new()))).await, "refused");
+    assert_eq!(error(failed(RequestError::Refused("".into()))).await, "refused");
 }
 
 /// An agent that was stopped by a signal is silent, but its connection is not broken.

@@ -100,7 +100,7 @@ impl<'a> GroupWatch<'a> {
                 Err(RequestError::Stopped(detail)) => {
                     return Err(ShardError::Stopped { detail: detail.text });
                 }
-                Err(RequestError::Refused(detail)) => return Err(self.context.refusal(detail)),
+                Err(RequestError::Refused(detail)) => return Err(self.context.refusal(detail.text)),
                 Err(error) => {
                     let group = self.context.group.name();
                     tracing::debug!(%group, %error, "could not read the leases of a group; trying again");

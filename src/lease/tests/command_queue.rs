@@ -249,7 +249,7 @@ async fn acquire_keeps_its_limit_beside_one_without_a_limit_and_if_its_request_n
 async fn each_command_of_a_batch_has_its_own_result_and_its_own_unknown_effect() {
     let mut harness = Harness::new(ACQUIRES_IN_FLIGHT_MAX);
     let acquires = harness.begin_all("abcd");
-    let refused = || Err(RequestError::Refused("no".to_owned()));
+    let refused = || Err(RequestError::Refused("no".into()));
     let (unknown, unavailable) =
         (RequestError::Unknown("?".into()), RequestError::Unavailable("later".into()));
     harness.only("abcd").await.respond(Response::Batch(vec![
@@ -278,7 +278,7 @@ async fn each_command_of_a_batch_has_its_own_result_and_its_own_unknown_effect()
 async fn commands_are_sent_alone_if_an_older_agent_refuses_their_batch() {
     let mut harness = Harness::new(ACQUIRES_IN_FLIGHT_MAX);
     let acquires = harness.begin_all("ab");
-    harness.only("ab").await.respond(Response::Failed(RequestError::Refused("not for clients".to_owned())));
+    harness.only("ab").await.respond(Response::Failed(RequestError::Refused("not for clients".into())));
     let sent = harness.sent().await;
     assert_eq!(Vec::from_iter(sent.iter().map(Asked::names)), ["a", "b"]);
     sent.into_iter().for_each(Asked::grant);

@@ -368,7 +368,7 @@ fn encoding_of_responses_matches_golden_files() {
         }),
         Response::History { events: past_event_kinds().into_iter().map(past_event).collect(), more: true },
         Response::TimeLeft(vec![Some(Duration::from_secs(2)), None]),
-        Response::Batch(vec![Ok(Outcome::Released), Err(RequestError::Refused("no".to_owned()))]),
+        Response::Batch(vec![Ok(Outcome::Released), Err(RequestError::Refused("no".into()))]),
         Response::Met(Box::new(crate::rpc::Introduction {
             node: owner().node,
             member: crate::raft::Member {
@@ -474,7 +474,7 @@ fn encoding_of_request_errors_matches_golden_files() {
         RequestError::NotLeader { leader: Some((NodeId::from_bits(2), "127.0.0.1:7102".to_owned())) },
         RequestError::Unavailable("no leader".into()),
         RequestError::Unknown("no answer".into()),
-        RequestError::Refused("too many".to_owned()),
+        RequestError::Refused("too many".into()),
         RequestError::Stopped("the disk is full".into()),
     ];
     let goldens = check_all("error", all, |error| match error {

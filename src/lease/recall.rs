@@ -23,7 +23,7 @@ impl Lease {
     /// Python package, whose close comes before the stop.
     #[doc(hidden)]
     pub fn withdraw(&self, reason: LossReason) -> Duration {
-        self.state.end(reason);
+        self.context.renewer.withdraw(&self.grant.id, reason);
         self.state.held_until().since(self.state.clock().now())
     }
 

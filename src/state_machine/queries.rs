@@ -163,7 +163,6 @@ impl LeaseTable {
     }
 
     /// Everything that can expire.
-    #[allow(dead_code, reason = "only the local cluster, the simulation and tests need it")]
     pub(crate) fn expiry_targets(&self) -> impl Iterator<Item = (LeaseId, ExpiryTarget)> + '_ {
         let leases = self.all_leases().map(|lease| (lease.lease_id, ExpiryTarget::of_lease(lease)));
         let delays = self.all_lock_delays().map(|delay| (delay.lease_id, ExpiryTarget::of_lock_delay(delay)));

@@ -127,6 +127,18 @@ async fn child() {
             client.close().await;
             hold(lease).await;
         }
+        "starved" => {
+            // The will's write waits for a thread, as it would for a processor.
+            let runtime =
+                tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(1).build();
+            let starved = move || {
+                runtime.unwrap().block_on(async {
+                    tokio::task::spawn_blocking(|| thread::sleep(Duration::from_secs(1)));
+                    hold(plain.acquire().await.unwrap()).await;
+                });
+            };
+            tokio::task::spawn_blocking(starved).await.unwrap();
+        }
         "busy" => {
             let lease = plain.acquire().await.unwrap();
             request(&client, "left").acquire().await.unwrap().leave_to_expire();
@@ -252,6 +264,17 @@ async fn slots_are_used_again_except_those_of_leases_that_the_cluster_still_has(
     let _executor = Holder::start("executor", &cluster, Some(folder.path())).await;
     wait_until_free(&agent, "busy").await;
     wait_until_free(&agent, "left").await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn holder_on_a_busy_machine_keeps_its_will() {
+    let cluster = Cluster::start_durable(1).await;
+    let folder = new_folder();
+    drop(Holder::start("starved", &cluster, Some(folder.path())).await);
+
+    let _executor = Holder::start("executor", &cluster, Some(folder.path())).await;
+    wait_until_free(&cluster.agents[0], "starved").await;
     cluster.stop().await;
 }
 

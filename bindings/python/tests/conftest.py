@@ -7,6 +7,7 @@ import subprocess
 import sys
 import sysconfig
 import textwrap
+import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
@@ -110,7 +111,12 @@ class Program:
     def line(self) -> str:
         """The next line of its output. Waits for it."""
         assert self.process.stdout is not None
-        line = self.process.stdout.readline().strip()
+        patience = threading.Timer(PATIENCE, self.process.kill)
+        patience.start()
+        try:
+            line = self.process.stdout.readline().strip()
+        finally:
+            patience.cancel()
         assert line, f"the program has ended: {self.end()}"
         return line
 

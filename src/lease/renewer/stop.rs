@@ -64,6 +64,11 @@ impl Renewer {
         lease.warn_of_watchdog();
     }
 
+    /// Ends one lease as a stop would, and warns of its watchdog. A lease without an entry has ended already.
+    pub(in crate::lease) fn withdraw(&self, id: &LeaseId, reason: LossReason) {
+        self.lock().end(id, reason);
+    }
+
     /// Whether the leases with a grace period are recalled.
     pub(in crate::lease) fn is_recalling(&self) -> bool {
         *self.is_recalling.borrow()

@@ -95,6 +95,8 @@ pub struct History {
     pub notes: VecDeque<RecordedNote>,
     /// For each request of an agent, the index of its process in `processes`. Unlike `calls`, it is complete in every workload.
     pub(crate) requesters: BTreeMap<LeaseId, usize>,
+    /// Those of them that end with their process.
+    pub(crate) in_wills: BTreeSet<LeaseId>,
     /// For each lease and waiter, when its last confirmed renewal was sent. Unlike `calls`, it has the renewals in the background.
     pub(crate) last_renewals: BTreeMap<LeaseId, Duration>,
     /// The clusters that have applied entries.

@@ -89,10 +89,13 @@ impl Recorder {
     }
 
     /// The running process of an agent requests a lease.
-    pub(crate) fn record_request(&self, agent: usize, id: LeaseId) {
+    pub(crate) fn record_request(&self, agent: usize, id: LeaseId, ends_with_process: bool) {
         let mut state = self.state();
         if let Some(process) = state.processes.get(&agent).copied() {
             state.history.requesters.insert(id, process);
+        }
+        if ends_with_process {
+            state.history.in_wills.insert(id);
         }
     }
 

@@ -21,7 +21,7 @@ type SimCall = Box<dyn FnOnce(&dyn Any) + Send>;
 /// What the running task has done.
 pub(crate) enum ProgramEvent {
     /// It has drawn a lease id, for the agent or client with this node id.
-    Requested(LeaseId, NodeId),
+    Requested { id: LeaseId, node: NodeId, ends_with_process: bool },
     /// The cluster has granted it this name. The first check of that lease follows.
     Granted(Name),
     /// It gets the lease for the slot of a scheduled job that begins at this time.

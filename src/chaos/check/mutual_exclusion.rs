@@ -67,7 +67,8 @@ pub fn l1(history: &History) -> Vec<Violation> {
 }
 
 /// No lease ends while its holder still holds it. None expires before its ttl is over, since its request was committed and
-/// since the last renewal that was acknowledged, unless the process of its holder has ended. A grant gives a waiter no new time.
+/// since the last renewal that was acknowledged, unless it ends with its process, and that has ended. A grant gives a waiter no
+/// new time.
 ///
 /// The same time must pass before the end of a lease that the program has neither released nor dropped, also after a revocation or a
 /// stop. So no successor starts before the program has given the lease up, or it has expired.
@@ -123,8 +124,9 @@ pub fn l4(history: &History) -> Vec<Violation> {
                 let in_background = history.last_renewals.get(&id).copied();
                 let last =
                     renewed.map(|call| call.called).chain(in_background).fold(*requested_at, Duration::max);
-                // A will ends the leases of its process.
-                if at < last + *ttl && history.end_of_requester(id).is_none_or(|end| end > at) {
+                let has_will_ended_it = history.in_wills.contains(&id)
+                    && history.end_of_requester(id).is_some_and(|end| end <= at);
+                if at < last + *ttl && !has_will_ended_it {
                     let text = format!(
                         "the lease on {name} with token {token} {early_end} {:?} after its last renewal, its ttl is {ttl:?}",
                         at.saturating_sub(last)
@@ -350,16 +352,19 @@ mod tests {
     }
 
     #[test]
-    fn only_the_end_of_the_requesting_process_excuses_an_early_expiry() {
+    fn only_a_will_of_the_ended_requester_excuses_an_early_expiry() {
         let mut history = valid_history();
         granted(&mut history, 10, 40 * S, "b", 9);
         ended(&mut history, 11, 42 * S, "b", 9, EndReason::Expired);
         let process = |from, until| ProcessRun { agent: 0, from, until: Some(until), was_ready: true };
         history.processes = vec![process(S, 39 * S), process(39 * S, 43 * S)];
+        history.in_wills.insert(id(9));
         assert_eq!(l4(&history).len(), 1, "no agent has requested it");
         history.requesters.insert(id(9), 1);
         assert_eq!(l4(&history).len(), 1, "its process still ran");
         history.requesters.insert(id(9), 0);
         assert_eq!(l4(&history), []);
+        history.in_wills.clear();
+        assert_eq!(l4(&history).len(), 1, "it doesn't end with its process");
     }
 }

@@ -101,12 +101,12 @@ impl Sim {
     pub(super) fn handle_program_event(&self, event: ProgramEvent) {
         let ProgramState { polled, process_checks, granted, locked_files, .. } = &self.shared.program;
         match event {
-            ProgramEvent::Requested(id, node) => {
+            ProgramEvent::Requested { id, node, ends_with_process } => {
                 // The script may call an agent, too. The running task goes first, because a copied disk has the same node id.
                 let running = self.shared.executor.current().machine.checked_sub(machine(0));
                 let mut agents = running.into_iter().chain(0..self.agents());
                 if let Some(agent) = agents.find(|agent| self.cluster().node(*agent) == Some(node)) {
-                    self.recorder().record_request(agent, id);
+                    self.recorder().record_request(agent, id, ends_with_process);
                 }
             }
             ProgramEvent::Renewing(sent) => drop(sent.set(self.now())),

@@ -100,7 +100,12 @@ impl Acquisition {
         let (lease_id, slot) = in_will.take().unwrap_or_else(|| (self.draw_id(), None));
         #[cfg(feature = "chaos")]
         runtime::program_event::emit(|| {
-            runtime::program_event::ProgramEvent::Requested(lease_id, owner.node)
+            let ends_with_process = self.holder.ends_with_process;
+            runtime::program_event::ProgramEvent::Requested {
+                id: lease_id,
+                node: owner.node,
+                ends_with_process,
+            }
         });
         self.requests.has_requested.store(true, Ordering::Release);
         *progress = Progress::Sent(now, CancelOnDrop::new(self, lease_id, owner.node));

@@ -28,30 +28,29 @@ impl HostDirectories<'_> {
     /// The name of the directory for the machine with this id. The directory may not exist yet. Blocks.
     pub(super) fn choose(&self, machine: Option<&str>) -> io::Result<String> {
         let Some(record) = self.own_record(machine)? else { return Ok(self.host.to_owned()) };
-        if self.parent.join(&record).is_symlink() {
-            return self.link_target(&record);
-        }
-
         let records = self.names(RECORD_PREFIX)?;
         let claimed: Vec<String> =
             records.iter().map(|name| self.link_target(name)).collect::<io::Result<_>>()?;
-        // No other machine will get the name of a new directory from its network.
-        let chosen = self.unclaimed_directory(&claimed)?.unwrap_or_else(|| format!("{HOST_PREFIX}{record}"));
 
-        match symlink(&chosen, self.parent.join(&record)) {
-            // Another process of this machine was faster.
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return self.link_target(&record),
-            // The job that frees a full disk must run. The next start chooses the same directory.
-            Err(error) if is_lack_of_space(&error) => return Ok(chosen),
-            result => result?,
+        if !records.contains(&record) {
+            // No other machine will get the name of a new directory from its network.
+            let chosen =
+                self.unclaimed_directory(&claimed)?.unwrap_or_else(|| format!("{HOST_PREFIX}{record}"));
+            match symlink(&chosen, self.parent.join(&record)) {
+                // Another process of this machine was faster.
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+                // The job that frees a full disk must run. The next start chooses the same directory.
+                Err(error) if is_lack_of_space(&error) => return Ok(chosen),
+                result => result?,
+            }
+            sync_dir(self.parent)?;
         }
 
-        // An entry that exists stays. So does the name in another machine's record, also if its directory was deleted.
+        // An entry that exists stays. So does the name in a record, also if its directory was deleted.
         if !claimed.iter().any(|name| name == self.host) {
             let _ = symlink(&record, self.parent.join(self.host));
         }
-        sync_dir(self.parent)?;
-        Ok(chosen)
+        self.link_target(&record)
     }
 
     /// A sandbox may hide the id. Then the only record on a local disk is this machine's.

@@ -41,11 +41,15 @@ fn after(token: u64) -> u64 {
 async fn machine_has_one_cluster_under_all_host_names() {
     for home in [Home::on_local_disk(), Home::on_network()] {
         let chosen = home.choose("A", "host-home");
-        let first = home.next_token(&chosen).await;
+        let mut last = home.next_token(&chosen).await;
         assert_eq!(home.choose("A", "host-office"), chosen);
 
-        let without_id = home.under("host-home").choose(None).unwrap();
-        assert_eq!(home.next_token(&without_id).await, after(first));
+        for host in ["host-home", "host-office"] {
+            let without_id = home.under(host).choose(None).unwrap();
+            let next = home.next_token(&without_id).await;
+            assert_eq!(next, after(last), "{host}");
+            last = next;
+        }
     }
 }
 

@@ -25,6 +25,7 @@ use crate::{
 const LONG_POLLS_MAX: usize = REQUESTS_IN_FLIGHT_MAX * 3 / 4;
 /// The task pauses this long for each waiter of the client. So its agent looks up 20,000 lease ids in a second at most.
 const PAUSE_PER_WAITER: Duration = Duration::from_micros(50);
+const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// See the module's documentation.
@@ -76,9 +77,18 @@ impl LeaseContext {
         while let Some(ids) = self.grant_polls.remaining_waiters() {
             for ids in ids.chunks(PAGE_MAX) {
                 let answer = Call::decided_waiters(ids.to_vec()).send(&*self.requester, TIMEOUT).await;
+                let decided = match answer.result {
+                    Ok(decided) => decided,
+                    // Each waiter also asks by itself, and so learns of a lasting failure.
+                    Err(error) => {
+                        tracing::debug!(%error, "could not ask about the waiters together; trying again");
+                        runtime::sleep(PAUSE_AFTER_FAILURE).await;
+                        break;
+                    }
+                };
 
                 let mut others = lock(&self.grant_polls.others);
-                for (id, status) in answer.result.unwrap_or_default() {
+                for (id, status) in decided {
                     if let Some(waiter) = others.as_mut().and_then(|others| others.remove(&id)) {
                         // This fails if the waiter has gone on by itself.
                         let _ = waiter.send(status);

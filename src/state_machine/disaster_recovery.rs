@@ -16,7 +16,7 @@
 //! without grants in the new cluster, which would need a clock in the replicated state; ending all leases in this table,
 //! because the copy may not know all of them.
 
-use super::{EndReason, LeaseTable, apply::ApplyContext, tombstones::Tombstones};
+use super::{FinalState, LeaseLocation, LeaseTable, apply::ApplyContext, tombstones::Tombstones};
 use crate::types::Token;
 
 impl LeaseTable {
@@ -38,12 +38,15 @@ impl LeaseTable {
         let waiters = self.all_waiters().filter(|waiter| waiter.options.slot.is_some());
         let ids: Vec<_> = waiters.map(|waiter| waiter.lease_id).collect();
 
-        // The last one first, so that no cancellation gives another one its turn.
+        // Only a log entry grants (rule L3), so the first sweep of the new leader does that for the waiters behind them.
         let events = &mut Vec::new();
         let ctx = &mut ApplyContext { index: self.applied, term: 0, wall_unix_ms: now_unix_ms, events };
-        for id in ids.into_iter().rev() {
-            self.release(ctx, id, EndReason::Cancelled, None);
+        for id in ids {
+            if let Some(LeaseLocation::Waiter(name, ticket)) = self.locations.get(&id).cloned() {
+                self.remove_waiter(ctx, &name, ticket, FinalState::Cancelled);
+            }
         }
+        self.ask_for_sweep();
     }
 
     /// The longest time in milliseconds for which anything in the table can still block a name: a ttl and the

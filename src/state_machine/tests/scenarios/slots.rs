@@ -8,6 +8,7 @@ use super::{
     runs::{assert_granted, assert_ran},
     *,
 };
+use crate::state_machine::{Mode, Sweep};
 
 const HOUR: u64 = 60 * 60 * 1_000;
 const DAY: u64 = 24 * HOUR;
@@ -123,6 +124,23 @@ fn waiter_in_a_recovered_copy_gets_no_slot_that_the_lost_majority_may_have_run()
     scenario.index = 100;
     scenario.apply_at(START + 2, Command::Release { lease_id: id(1), exit_code: None });
     assert_eq!([2, 3, 4].map(|n| scenario.holds(n)), [false, false, true]);
+}
+
+#[test]
+fn waiter_behind_a_slot_in_a_recovered_copy_gets_its_lease_from_a_log_entry() {
+    let mut scenario = Scenario::for_jobs();
+    let reader = |n| Acquire { mode: Mode::Shared, ..acquire(n) };
+    for request in [reader(1), job(2, START, HOUR), reader(3)] {
+        scenario.acquire_at(START, request);
+    }
+
+    scenario.table = scenario.table.recovered(100, token(1 << 20), START + 1);
+    scenario.index = 100;
+    assert_eq!((scenario.holds(3), scenario.table.sweep_due_at()), (false, 100));
+
+    let grants: Vec<_> = Sweep::run(|| &scenario.table, &[]).commands().collect();
+    grants.into_iter().for_each(|command| _ = scenario.apply_at(START + 2, command));
+    assert!(scenario.holds(3));
 }
 
 #[test]

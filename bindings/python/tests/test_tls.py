@@ -22,7 +22,7 @@ def test_certificates_protect_a_cluster(tmp_path: Path, monkeypatch: pytest.Monk
     )
     (address,) = free_addresses(1)
     settings = {"listen": address, "founders": address, "data_dir": tmp_path / "data", "danger_holders_gone": True}
-    with leasehold.Agent("a", **settings, tls=member, allow_clients="web, backup") as agent:
+    with leasehold.Agent("a", **settings, tls=member, allow_clients={"web": 1, "backup": 2}) as agent:
         with connect(address, tls=client) as connected, connected.lock("orders.db") as lease:
             assert connected.name == "backup"
             holder = agent.holder("orders.db")

@@ -37,7 +37,7 @@ def _text(name: str, value: Any) -> str:
         return refuse_secret(value, f"the argument `{name}`")
     if name in _DURATIONS:
         return f"{seconds(value):.9f}s"
-    if isinstance(value, Mapping):
+    if name == "quotas" and isinstance(value, Mapping):
         return _text(name, [f"{quota}={number}" for quota, number in value.items()])
     if not isinstance(value, Iterable):
         return str(value)

@@ -227,9 +227,9 @@ impl PeerIdentity {
     pub(crate) fn rights(&self, permissions: &Permissions) -> Result<Rights, String> {
         permissions.of_certificate(self.role, &self.name).ok_or_else(|| {
             format!(
-                "the {} {} is not among the names that are allowed; to admit it, add the name (`allow`, --allow-ROLE), or give it permissions (`permissions`, --permissions)",
-                self.role,
-                user(&self.name)
+                "the {role} {} is not among the names that are allowed; to admit it, add the name (`allow_{role}s`, --allow-{role}), or give it permissions (`permissions`, --permissions)",
+                user(&self.name),
+                role = self.role
             )
         })
     }

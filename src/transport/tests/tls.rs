@@ -211,7 +211,7 @@ async fn only_allowed_names_may_connect_and_are_called() {
         &valid_caller,
         &server,
         &handler,
-        &["client client", "not among the names that are allowed", "--allow-ROLE"],
+        &["client client", "not among the names that are allowed", "--allow-client"],
     )
     .await;
     let (_, server) = serve(allowing(of("member", "server"), Role::Client, "client")).await;

@@ -317,12 +317,14 @@ pub(crate) enum LogFormat {
 }
 
 impl AgentArgs {
-    /// An agent with these settings, and without credentials or a file of permissions.
+    /// An agent with these settings, and without credentials or permissions.
     pub(crate) fn builder(&self) -> Result<AgentBuilder, CliError> {
         let mut builder = AgentBuilder::default();
         for name in values::setting_names() {
-            // The field has the path with its `~` and its variables expanded.
             let text = match name {
+                // They are a part of the permissions, which a reload replaces as a whole.
+                "allow_members" | "allow_clients" | "allow_readers" => None,
+                // The field has the path with its `~` and its variables expanded.
                 "data_dir" => self.data_dir.as_ref().map(|path| path.as_os_str()),
                 _ => self.origins.text_of(name),
             };

@@ -83,9 +83,11 @@ fn refusal_from_the_wire_keeps_a_name_and_names_its_setting() {
 
         let mut run = leasehold(&["run", "x", "--no-wait", "--connect", &address, "--", "true"]);
         let refused = Process::spawn(run.env("LEASEHOLD_TICKET", ticket.trim()));
-        refused.wait().assert(1, &[TEXT, "to admit it, add the name (`allow`, --allow-ROLE"]);
+        refused.wait().assert(1, &[TEXT, "to admit it, add the name (`allow_clients`, --allow-client"]);
 
-        wait_for("the refusal in the log", || agent.stderr().find("add the name (`allow`, --allow-ROLE"));
+        wait_for("the refusal in the log", || {
+            agent.stderr().find("add the name (`allow_clients`, --allow-client")
+        });
         let log = agent.stderr();
         assert!(log.contains(TEXT) && log.contains("Client::lan"), "{log}");
     }

@@ -11,6 +11,7 @@ mod message;
 mod past_event;
 mod permission;
 mod query;
+mod response;
 mod slowdown;
 mod status;
 #[cfg(test)]
@@ -27,10 +28,10 @@ pub(crate) use self::{
     },
     member_calls::{MEMBER_REQUEST, MEMBER_SLOWDOWNS},
     message::{
-        BOOTSTRAP, BatchedRequest, DISCOVERY_NAMES, DirectoryEvidence, DirectoryState, LEADER_REQUEST,
-        QueueStatus, REQUEST, RenewRejection, RenewResult, Request, Response, TimedRequest, code,
+        BOOTSTRAP, BatchedRequest, DISCOVERY_NAMES, LEADER_REQUEST, REQUEST, Request, TimedRequest, code,
     },
     query::{MemberProfile, QUERY, Query, QueryReply, call_method},
+    response::{DirectoryEvidence, DirectoryState, QueueStatus, RenewRejection, RenewResult, Response},
     watch_event::{Changes, Filter},
 };
 pub use self::{

@@ -34,7 +34,6 @@ const IPV4_HOSTS: [&str; 2] = ["192.0.2.1:1", "192.0.2.2:1"];
 const IPV6_HOSTS: [&str; 2] = ["[2001:db8::1]:1", "[2001:db8::2]:1"];
 
 /// The scripted result of a call.
-#[expect(clippy::large_enum_variant, reason = "a script has only a few")]
 enum CallResult {
     Response(Response),
     NotSent,

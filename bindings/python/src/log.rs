@@ -1,15 +1,14 @@
 //! Passes the library's log messages to Python's `logging`.
 //!
-//! Only the runtime's threads have messages for users. They must not wait for the GIL, so a thread of Python's
+//! Any thread may have messages for users. The library's threads must not wait for the GIL, so a thread of Python's
 //! fetches the messages. A handler may block that thread, so the oldest messages are dropped and counted if many wait.
 
 use std::{
-    cell::Cell,
     collections::VecDeque,
     fmt::{self, Write as _},
     io::{self, Write as _},
     mem,
-    sync::{Condvar, Mutex, PoisonError},
+    sync::{Condvar, Mutex, OnceLock, PoisonError},
     thread,
 };
 
@@ -23,7 +22,7 @@ use tracing::{
 
 use crate::{
     handle::duration,
-    process::{Process, lock},
+    process::{Process, ProcessId, lock},
 };
 
 /// The number of messages that wait for Python.
@@ -33,11 +32,16 @@ const MESSAGES_MAX: usize = 1_000;
 type Message = (&'static str, String);
 
 /// The messages of one process.
-#[derive(Default)]
 pub(crate) struct Messages {
+    process: ProcessId,
     queue: Mutex<Queue>,
     changed: Condvar,
+    /// Set only in a forked child, which finds its messages without a lock that its parent may have held.
+    of_child: OnceLock<Box<Self>>,
 }
+
+/// Those of the first process, among this one and its ancestors, that has used the library.
+static OLDEST: OnceLock<Box<Messages>> = OnceLock::new();
 
 #[derive(Default)]
 struct Queue {
@@ -51,6 +55,23 @@ struct Queue {
 }
 
 impl Messages {
+    /// Begins to keep the messages of this process. The GIL keeps a fork away meanwhile.
+    pub(crate) fn start(_py: Python<'_>) -> &'static Self {
+        Self::place().get_or_init(|| {
+            let (queue, changed, of_child) = Default::default();
+            Box::new(Self { process: ProcessId::current(), queue, changed, of_child })
+        })
+    }
+
+    /// Where the messages of this process are, once they were started.
+    fn place() -> &'static OnceLock<Box<Self>> {
+        let mut place = &OLDEST;
+        while let Some(ancestor) = place.get().filter(|messages| messages.process != ProcessId::current()) {
+            place = &ancestor.of_child;
+        }
+        place
+    }
+
     fn add(&self, message: Message) {
         let mut queue = lock(&self.queue);
         if queue.messages.len() == MESSAGES_MAX {
@@ -65,7 +86,7 @@ impl Messages {
 /// Waits for messages. Returns the number of those that were dropped, and the later ones.
 #[pyfunction]
 pub(crate) fn next_messages(py: Python<'_>) -> PyResult<(u64, Vec<Message>)> {
-    let Messages { queue, changed } = Process::current(py)?.messages;
+    let Messages { queue, changed, .. } = Process::current(py)?.messages;
     Ok(py.detach(|| {
         lock(queue).is_fetched = true;
         lock(queue).is_in_handler = false;
@@ -80,7 +101,7 @@ pub(crate) fn next_messages(py: Python<'_>) -> PyResult<(u64, Vec<Message>)> {
 /// Writes warnings and errors to standard error, until Python fetches the messages. For a process that can't have threads of Python.
 #[pyfunction]
 pub(crate) fn print_warnings(py: Python<'_>) -> PyResult<()> {
-    let Messages { queue, changed } = Process::current(py)?.messages;
+    let Messages { queue, changed, .. } = Process::current(py)?.messages;
     let next = move || {
         let waited = changed.wait_while(lock(queue), |queue| queue.messages.is_empty() && !queue.is_fetched);
         let mut queue = waited.unwrap_or_else(PoisonError::into_inner);
@@ -102,23 +123,13 @@ pub(crate) fn print_warnings(py: Python<'_>) -> PyResult<()> {
 /// Waits until Python has handled all messages, at most for this many seconds. Returns whether it has.
 #[pyfunction]
 pub(crate) fn flush_messages(py: Python<'_>, seconds: f64) -> PyResult<bool> {
-    let Messages { queue, changed } = Process::current(py)?.messages;
+    let Messages { queue, changed, .. } = Process::current(py)?.messages;
     let timeout = duration(seconds)?;
     let is_busy = |queue: &mut Queue| queue.is_in_handler || !queue.messages.is_empty();
     Ok(py.detach(|| {
         let waited = changed.wait_timeout_while(lock(queue), timeout, is_busy);
         waited.is_ok_and(|(_, result)| !result.timed_out())
     }))
-}
-
-thread_local! {
-    /// Where this thread's messages go. `None` for threads of Python, and for those of the storage.
-    static MESSAGES: Cell<Option<&'static Messages>> = const { Cell::new(None) };
-}
-
-/// Call it in each thread of a runtime.
-pub(crate) fn log_to(messages: &'static Messages) {
-    MESSAGES.set(Some(messages));
 }
 
 /// Turns logging on.
@@ -131,9 +142,10 @@ struct Logger;
 
 impl Subscriber for Logger {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        // openraft's messages are about its internals. `leasehold/_names.py` has its own warning for look-alike names.
-        let is_wanted =
-            metadata.target().starts_with("leasehold") && !metadata.target().ends_with("::look_alike");
+        // openraft's messages are about its internals. The package has its own warnings for look-alike names and for variables.
+        let target = metadata.target();
+        let is_repeated = target.ends_with("::look_alike") || target.starts_with("leasehold::environment::");
+        let is_wanted = target.starts_with("leasehold") && !is_repeated;
         metadata.is_event() && *metadata.level() <= Level::INFO && is_wanted
     }
 
@@ -142,7 +154,7 @@ impl Subscriber for Logger {
     }
 
     fn event(&self, event: &Event<'_>) {
-        let Some(messages) = MESSAGES.get() else { return };
+        let Some(messages) = Messages::place().get() else { return };
         let level = match *event.metadata().level() {
             Level::ERROR => "ERROR",
             Level::WARN => "WARNING",

@@ -27,14 +27,7 @@ use metrics_exporter_prometheus::PrometheusHandle;
 use pyo3::{exceptions::PyOSError, prelude::*};
 use tokio::runtime::{Builder, Handle, Runtime};
 
-use crate::{
-    call::Call,
-    connection::OpenConnections,
-    errors::Failure,
-    handle,
-    log::{Messages, log_to},
-    recorder,
-};
+use crate::{call::Call, connection::OpenConnections, errors::Failure, handle, log::Messages, recorder};
 
 /// The library needs little CPU time. A second worker would wake at each heartbeat, and find no work.
 const WORKER_THREADS: usize = 1;
@@ -126,7 +119,7 @@ pub(crate) struct Process {
 
 impl Process {
     /// The runtime of this process. It is started when it is first needed, and runs until the process ends.
-    pub(crate) fn current(_py: Python<'_>) -> PyResult<&'static Self> {
+    pub(crate) fn current(py: Python<'_>) -> PyResult<&'static Self> {
         // A fork can't happen while this mutex is locked, because the caller and Python's `os.fork` both need the GIL.
         static CURRENT: Mutex<Option<&Process>> = Mutex::new(None);
         let mut current = lock(&CURRENT);
@@ -134,8 +127,8 @@ impl Process {
             Some(process) if process.id == ProcessId::current() => Ok(process),
             _ => {
                 let events: &'static Events = Box::leak(Box::default());
-                let messages: &'static Messages = Box::leak(Box::default());
-                let runtime = start_runtime("leasehold", WORKER_THREADS, messages)?;
+                let messages = Messages::start(py);
+                let runtime = start_runtime("leasehold", WORKER_THREADS)?;
                 let metrics = recorder::start(&runtime)
                     .map_err(|error| PyOSError::new_err(format!("can't record metrics: {error}")))?;
                 let process = Self {
@@ -177,18 +170,17 @@ impl Process {
         }
 
         let cores = thread::available_parallelism().map_or(1, usize::from);
-        let runtime = start_runtime("leasehold-crowd", cores.min(CROWD_WORKERS_MAX), self.messages)?;
+        let runtime = start_runtime("leasehold-crowd", cores.min(CROWD_WORKERS_MAX))?;
         Ok(self.crowd_runtime.get_or_init(|| runtime))
     }
 }
 
-fn start_runtime(name: &str, workers: usize, messages: &'static Messages) -> PyResult<Runtime> {
+fn start_runtime(name: &str, workers: usize) -> PyResult<Runtime> {
     let runtime = with_thread_locals(|| {
         Builder::new_multi_thread()
             .worker_threads(workers)
             .global_queue_interval(GLOBAL_QUEUE_INTERVAL)
             .thread_name(name)
-            .on_thread_start(move || log_to(messages))
             .enable_all()
             .build()
     })?;

@@ -50,6 +50,13 @@ def test_only_a_complete_list_forms_a_cluster_by_itself() -> None:
         agent.ready(PATIENCE)
 
 
+def test_malformed_hint_is_left_out_with_a_warning(caplog: pytest.LogCaptureFixture) -> None:
+    hints = Peers.hints()
+    with closing(Agent(listen=free_addresses(1)[0], cluster_name="chat", peers=hints)):
+        hints.set(["no address"])
+        wait_until(lambda: "a part of the list of peers is left out" in caplog.text)
+
+
 def test_wrong_list_is_refused_with_the_remedy() -> None:
     with pytest.raises(TypeError, match=r"Peers\.hints"):
         Peers(["127.0.0.1:1"])

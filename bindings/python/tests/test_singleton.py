@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import queue
+import re
 import signal
 import threading
 
@@ -176,4 +177,17 @@ def test_job_runs_each_slot_once_and_goes_on_after_a_failure(client, other, name
 
     seen = [slots.get(timeout=PATIENCE) for _ in range(3)]
     assert seen == sorted(set(seen)) and seen[0].tzname() in ("CET", "CEST", "Europe/Berlin")
-    wait_until(lambda: any("in the slot from" in record.getMessage() for record in caplog.records))
+    wait_until(lambda: re.search("the run of .* in the slot from .* has failed", caplog.text))
+
+
+def test_interrupted_run_is_logged_with_its_slot(client, other, name, caplog):
+    leases = queue.Queue()
+
+    def work(lease):
+        leases.put(lease)
+        lease.recalled.wait()
+
+    client.singleton(name, work, cron="* * * * * *", ttl=LONG)
+    revoke(other, leases.get(timeout=PATIENCE))
+
+    wait_until(lambda: re.search("the run of .* in the slot from .* was interrupted", caplog.text))

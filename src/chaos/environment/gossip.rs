@@ -23,13 +23,14 @@ pub(super) enum Presence {
 
 /// See the module's documentation.
 pub(super) struct Gossip {
+    seed: u64,
     rng: Rng,
     /// The share of the reachable peers that a list leaves out.
     omission: Probability,
     /// The share of the machines without a process that it has.
     staleness: Probability,
     hints: BTreeMap<usize, Peers>,
-    /// The machines whose lists leave out no reachable peer, each with the number of renewals for which its list is still empty.
+    /// The machines whose lists don't flap, as those of mDNS, each with the number of renewals for which its list is still empty.
     pub(super) delays: BTreeMap<usize, u32>,
 }
 
@@ -38,7 +39,7 @@ impl Gossip {
         let mut rng = Rng::of(seed, RngStream::Gossip);
         let mut one_of = |shares: [f64; 3]| Probability::of(shares[rng.below(3) as usize]);
         let (omission, staleness) = (one_of([0.0, 0.2, 0.6]), one_of([0.0, 0.05, 0.3]));
-        Self { rng, omission, staleness, hints: BTreeMap::new(), delays: BTreeMap::new() }
+        Self { seed, rng, omission, staleness, hints: BTreeMap::new(), delays: BTreeMap::new() }
     }
 
     /// The list of this machine. Its agent and its clients share it.
@@ -48,7 +49,7 @@ impl Gossip {
 
     /// Renews all lists. `others` returns the address and the presence of each machine, as one machine sees them.
     pub(super) fn spread(&mut self, others: impl Fn(usize) -> Vec<(String, Presence)>) {
-        let Self { rng, omission, staleness, hints, delays } = self;
+        let Self { seed, rng, omission, staleness, hints, delays } = self;
         for (machine, hints) in hints.iter() {
             if let Some(delay) = delays.get_mut(machine).filter(|delay| **delay > 0) {
                 *delay -= 1;
@@ -56,10 +57,17 @@ impl Gossip {
             }
             let mut listed = others(*machine);
             listed.push(("nobody:7101".to_owned(), Presence::Off));
-            listed.retain(|(_, presence)| match presence {
-                Presence::Reachable => delays.contains_key(machine) || !rng.happens(*omission),
-                Presence::CutOff => false,
-                Presence::Off => rng.happens(*staleness),
+
+            // A steady list draws the same numbers each time. If it got new dead addresses for minutes, `init` would rightly wait.
+            let mut steady =
+                delays.contains_key(machine).then(|| Rng::of_each(*seed, RngStream::Gossip, *machine, 1));
+            listed.retain(|(_, presence)| {
+                let keeps_dead = steady.as_mut().map(|rng| rng.happens(*staleness));
+                match presence {
+                    Presence::Reachable => steady.is_some() || !rng.happens(*omission),
+                    Presence::CutOff => false,
+                    Presence::Off => keeps_dead.unwrap_or_else(|| rng.happens(*staleness)),
+                }
             });
             hints.set(listed.into_iter().map(|(address, _)| address));
         }

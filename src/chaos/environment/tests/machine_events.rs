@@ -21,7 +21,8 @@ impl Sim {
         self.cluster().0.slots.borrow_mut()[agent].in_memory = true;
     }
 
-    /// Empties the hints of the agent's machine for so many rounds of gossip. Then they have every reachable peer, as with mDNS.
+    /// Empties the hints of the agent's machine for so many rounds of gossip. Then they have every reachable peer, and
+    /// don't flap, as with mDNS.
     pub fn delay_hints(&self, agent: usize, rounds: u32) {
         let mut gossip = self.cluster().0.gossip.borrow_mut();
         gossip.hints_of(agent).set(Vec::<String>::new());

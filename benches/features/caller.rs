@@ -12,6 +12,7 @@ use std::{
     env, io,
     net::TcpListener,
     process,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -22,13 +23,13 @@ use leasehold::{
     leases::{LeaseRequest, Mode, Waiters},
 };
 use serde::Deserialize;
-use tokio::task::JoinSet;
+use tokio::{sync::Semaphore, task::JoinSet};
 
 type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 // These three are also in `callers.py`.
 const TTL: Duration = Duration::from_secs(60);
-const JOB_SCHEDULE: &str = "@yearly";
+const JOB_SCHEDULE: &str = "* * * * * *";
 const ACQUIRES_AT_ONCE: usize = 500;
 
 /// It arrives as a list, so the fields have the order of those in `callers.py`.
@@ -83,6 +84,8 @@ enum Operation {
     Holder(String),
     Watch(String, u64, usize),
     Elect(String, usize),
+    Loops(Vec<String>),
+    Begun(u32),
     Connect(Vec<String>),
     Revoke(String),
     Shards(String, u32),
@@ -98,12 +101,15 @@ struct Caller {
     client: Client,
     held: Vec<Lease>,
     queued: JoinSet<Result>,
+    /// The work of a loop adds a permit when it begins.
+    beginnings: Arc<Semaphore>,
 }
 
 #[tokio::main]
 async fn main() -> Result {
     let client = connect(env::args().skip(1).collect()).await?;
-    let mut caller = Caller { client, held: Vec::new(), queued: JoinSet::new() };
+    let beginnings = Arc::new(Semaphore::new(0));
+    let mut caller = Caller { client, held: Vec::new(), queued: JoinSet::new(), beginnings };
     for line in io::stdin().lines() {
         let time = caller.time(serde_json::from_str(&line?)?).await?;
         println!("{}", time.as_secs_f64());
@@ -150,6 +156,16 @@ impl Caller {
                 }
             }
             Operation::Elect(name, count) => elect(client, &name, count).await?,
+            Operation::Loops(names) => {
+                for name in names {
+                    let beginnings = self.beginnings.clone();
+                    client.lease(&name).ttl(TTL).singleton(move |lease| {
+                        beginnings.add_permits(1);
+                        async move { _ = lease.recalled().await }
+                    })?;
+                }
+            }
+            Operation::Begun(count) => self.beginnings.acquire_many(count).await?.forget(),
             Operation::Connect(addresses) => {
                 let client = connect(addresses).await?;
                 pair(client.lease("free")).await?;

@@ -7,6 +7,7 @@
 | `queue`, `leave` | acquire in the background; cancel that. A lease that yields is acquired again after each recall |
 | `leases`, `holder`, `locked`, `watch` | read, and check the answer |
 | `elect` | starts observers, and campaigns until each has seen the leader |
+| `loops`, `begun` | start a loop for each name, whose work lasts until its recall; wait until so many have begun |
 | `connect`, `local` | make a pair with a new client, of these addresses or of the local cluster |
 | `revoke`, `shards`, `fence`, `close` | as the methods of the library |
 """
@@ -43,7 +44,7 @@ SHARED_VARIABLES["LEASEHOLD_DANGER_PLAINTEXT"] = "true"
 
 # These three are also in `caller.rs`.
 TTL_SECONDS = 60
-JOB_SCHEDULE = "@yearly"
+JOB_SCHEDULE = "* * * * * *"
 ACQUIRES_AT_ONCE = 500
 FENCE_TABLE = "CREATE TABLE IF NOT EXISTS fence (name TEXT PRIMARY KEY, token BIGINT NOT NULL, writes BIGINT NOT NULL)"
 
@@ -255,6 +256,19 @@ class Threads(Python):
         with self.client.election(name).campaign():
             assert all(map(next, observers))
 
+    def loops(self, names: list[str]) -> None:
+        def work(lease: leasehold.Lease) -> None:
+            self.beginnings.release()
+            lease.recalled.wait()
+
+        self.beginnings = threading.Semaphore(0)
+        for name in names:
+            self.client.singleton(name, work, ttl=TTL_SECONDS)
+
+    def begun(self, count: int) -> None:
+        for _ in range(count):
+            self.beginnings.acquire()
+
     def connect(self, addresses: list[str]) -> None:
         with leasehold.connect(addresses, danger_plaintext=True) as client, client.lock("free"):
             pass
@@ -361,6 +375,19 @@ class Asyncio(Python):
         assert not any([await anext(observer) for observer in observers])
         async with self.client.election(name).campaign():
             assert all([await anext(observer) for observer in observers])
+
+    async def loops(self, names: list[str]) -> None:
+        async def work(lease: leasehold.Lease) -> None:
+            self.beginnings.release()
+            await lease.recalled
+
+        self.beginnings = asyncio.Semaphore(0)
+        for name in names:
+            self.client.singleton(name, work, ttl=TTL_SECONDS)
+
+    async def begun(self, count: int) -> None:
+        for _ in range(count):
+            await self.beginnings.acquire()
 
     async def connect(self, addresses: list[str]) -> None:
         async with await leasehold.aconnect(addresses, danger_plaintext=True) as client, client.lock("free"):
@@ -475,6 +502,20 @@ class Cli(Command):
         with subprocess.Popen(words, env=clean_environment() | self.variables, stdout=subprocess.PIPE) as process:
             read_until(process.stdout, b'"granted"', count)
             process.kill()
+
+    def loops(self, names: list[str]) -> None:
+        work = ["sh", "-c", "echo begun; exec sleep 1000"]
+        start = partial(subprocess.Popen, env=clean_environment() | self.variables, stdout=subprocess.PIPE)
+        self.runs = [start([self.program, "run", "--loop", name, "--", *work]) for name in names]
+
+    def begun(self, count: int) -> None:
+        assert [run.stdout.readline() for run in self.runs] == [b"begun\n"] * count
+
+    def close(self) -> None:
+        for run in self.runs:
+            run.terminate()
+        for run in self.runs:
+            run.communicate()
 
     def connect(self, addresses: list[str]) -> None:
         self.leasehold("run", "free", "--", "true", LEASEHOLD_CONNECT=",".join(addresses))

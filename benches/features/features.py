@@ -70,8 +70,22 @@ def pair_of_set(field: str, caller: Caller, size: int, **options: Any) -> list[f
 
 
 def job(caller: Caller, size: int) -> list[float]:
+    # A new cluster doesn't run the slot in which it was formed.
+    time.sleep(1)
     caller.other.time("crowd", each("past", size, is_job=True))
     return repeated(lambda: caller.time("pair", Request([f"job/{time.monotonic_ns()}"], is_job=True)))
+
+
+def loops(caller: Caller, size: int) -> list[float]:
+    first, second = type(caller)(caller.site), type(caller)(caller.site)
+    start = first.time("loops", names("loop", size)) + first.time("begun", size)
+
+    second.time("loops", names("loop", size))
+    caller.site.wait_until(lambda status: status["waiters"] >= size)
+    handover = first.time("close") + second.time("begun", size)
+
+    second.time("close")
+    return [start, handover]
 
 
 def crowd(requests: Callable[[int], list[Request]], caller: Caller, size: int) -> list[float]:
@@ -204,7 +218,8 @@ FEATURES = [
         partial(pair_beside, Request(["free"], watchdog=True)),
         (*LIBRARIES, Cli),
     ),
-    Feature(("a periodic job, beside N past runs",), (50, 5000), job, OURS),
+    Feature(("a scheduled job, beside N past runs",), (50, 5000), job, OURS),
+    Feature(("N loops begin", "another replica takes them over"), (2, 100), loops, (*LIBRARIES, Cli), grows=True),
     Feature(("a set of N names",), (10, 1024), partial(pair_of_set, "names"), OURS, grows=True),
     Feature(("a set of N subtrees",), (10, 1024), partial(pair_of_set, "subtrees"), OURS, grows=True),
     Feature(("any one of N names",), (10, 1024), partial(pair_of_set, "names", is_any=True), OURS, grows=True),

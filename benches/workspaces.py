@@ -30,6 +30,10 @@ def workspace_with(commit: str) -> Path:
         unpacked = folder / "unpacked"
         unpacked.mkdir(parents=True, exist_ok=True)
         subprocess.run(["tar", "-x"], input=git("archive", commit), cwd=unpacked, check=True)
+        # cargo wants each feature that the benchmarks name, also one that is turned off.
+        manifest = (unpacked / "Cargo.toml").read_text()
+        if "\ncron = " not in manifest:
+            (unpacked / "Cargo.toml").write_text(manifest.replace("\n[features]\n", "\n[features]\ncron = []\n"))
         unpacked.rename(folder / "library")
     (folder / "benches").unlink(missing_ok=True)
     (folder / "benches").symlink_to(ROOT / "benches")

@@ -70,8 +70,8 @@ fn latency(cluster: &mut ProcessCluster) -> [Figure; 2] {
     [("another acquire, p50", acquire.p50(), "ms"), ("another acquire, p99", acquire.p99(), "ms")]
 }
 
-/// Kills the leader, which holds this many leases, and starts it again. That should be the only election of the run.
-fn failover(cluster: &mut ProcessCluster, held: usize) -> [Figure; 3] {
+/// Kills the leader, starts it again, and waits until so many of its leases have expired. That should be the only election of the run.
+fn failover(cluster: &mut ProcessCluster, expiring: usize) -> [Figure; 2] {
     let leader = cluster.leader();
     let next_grant = cluster.fail_over(leader, 0, false);
     // A new leader that stalls after its first grant is deposed in this time.
@@ -81,12 +81,12 @@ fn failover(cluster: &mut ProcessCluster, held: usize) -> [Figure; 3] {
     cluster.restart(leader);
     let restart = start.elapsed();
 
-    // The restart lets its old leases expire, in the order of their names.
-    cluster.acquire_and_release(leader, &held_name(format!("agent-{leader}"), held.saturating_sub(1)));
+    if let Some(last) = expiring.checked_sub(1) {
+        cluster.acquire_and_release(leader, &held_name(format!("agent-{leader}"), last));
+    }
     [
         ("from the leader's death to the next grant", next_grant.as_secs_f64() * 1e3, "ms"),
         ("restart of that agent", restart.as_secs_f64(), "s"),
-        ("the same, until its leases have expired", start.elapsed().as_secs_f64(), "s"),
     ]
 }
 
@@ -113,7 +113,7 @@ pub(crate) fn leases(options: &Options, folder: &Path, report: &mut Report) {
         figures.extend(added_memory(&meter.read(cluster)));
         figures.extend(latency(cluster));
         figures.push(("lost", (count / 3 * 3 - cluster.count_valid_leases()) as f64, ""));
-        figures.extend(failover(cluster, count / 3));
+        figures.extend(failover(cluster, if is_renewed { count / 3 } else { 0 }));
         figures
     });
 }

@@ -40,6 +40,7 @@ mod overload;
 mod process_cluster;
 mod report;
 mod scale;
+#[cfg(feature = "cron")]
 mod schedules;
 mod shards;
 mod speed;
@@ -76,6 +77,7 @@ const GROUPS: &[(&str, Measure)] = &[
     ("disk", |options, folder, report| block_on(disk::measure(options, folder, report))),
     ("learners", |options, folder, report| block_on(scale::learners(options, folder, report))),
     ("snapshot", |options, folder, report| block_on(scale::snapshot(options, folder, report))),
+    #[cfg(feature = "cron")]
     ("schedules", |options, folder, report| block_on(schedules::measure(options, folder, report))),
     ("shards", |options, folder, report| block_on(shards::rebalancing(options, folder, report))),
 ];

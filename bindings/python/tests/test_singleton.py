@@ -60,6 +60,28 @@ def test_close_recalls_the_work_and_keeps_its_lease_valid_until_it_has_ended(age
     assert was_valid == [True] and other.holder(name) is None
 
 
+def test_second_close_gives_the_work_no_second_grace_period(agents, name, monkeypatch):
+    begun, may_end = threading.Event(), threading.Event()
+
+    def work(lease):
+        begun.set()
+        may_end.wait()
+
+    client = connect(agents.addresses)
+    client.singleton(name, work, ttl=LONG)
+    assert begun.wait(PATIENCE)
+    monkeypatch.setattr(leasehold._background, "_GRACE_SECONDS", 0.1)
+    client.close()
+
+    monkeypatch.setattr(leasehold._background, "_GRACE_SECONDS", 2 * PATIENCE)
+    second_close = threading.Thread(target=client.close)
+    second_close.start()
+    second_close.join(PATIENCE)
+    has_returned = not second_close.is_alive()
+    may_end.set()
+    assert has_returned
+
+
 def test_coroutine_runs_in_the_loop_of_its_caller(agents, other, name):
     async def main():
         loops = asyncio.Queue()

@@ -13,6 +13,7 @@ import logging
 import os
 import signal
 import threading
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
@@ -25,7 +26,7 @@ from ._lock import Lock
 from ._shards import Shard, ShardWorker
 
 _GRACE_SECONDS = 10.0
-"""How long a close waits for recalled work."""
+"""How long all closes together wait for recalled work. `wait` closes, and then the `with` around it."""
 
 Work = Callable[[Any], Any]
 """A function or a coroutine function that gets a lease."""
@@ -85,13 +86,17 @@ class Background:
     def __init__(self, handle: _native.Handle) -> None:
         self._handle = handle
         self._pid = os.getpid()
-        self._is_stopping = False
+        self._grace_end: float | None = None
         self._ends: list[Callable[[], object]] = []
         """Each ends the wait of one loop for its next lease."""
         self._terms: dict[_Term, Lease] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._waits: set[_native.Call[None]] = set()
         self._refusal: Exception | None = None
+
+    @property
+    def _is_stopping(self) -> bool:
+        return self._grace_end is not None
 
     def start_singleton(self, lock: Lock, work: Work) -> None:
         terms = lock._as_singleton()
@@ -210,12 +215,13 @@ class Background:
         finally:
             term.was_recalled = lease.recalled.is_set()
 
-    def _recall(self) -> list[_Term]:
-        """Ends the loops, and recalls their work. A forked child has none of it."""
+    def _recall(self) -> tuple[list[_Term], float]:
+        """Ends the loops, and recalls their work. Returns it with its seconds of grace. A forked child has none."""
         if self._pid != os.getpid():
-            return []
+            return [], 0.0
 
-        self._is_stopping = True
+        if self._grace_end is None:
+            self._grace_end = time.monotonic() + _GRACE_SECONDS
         if self._ends:
             atexit.unregister(self.stop)
         while self._ends:
@@ -224,16 +230,17 @@ class Background:
         terms = self._terms.copy()
         for lease in terms.values():
             lease._native.recall()
-        return list(terms)
+        return list(terms), max(0.0, self._grace_end - time.monotonic())
 
     def stop(self) -> None:
         """Recalls the work, and waits for it. Work in the caller's own thread can't end meanwhile."""
-        if ends := [term.ended for term in self._recall() if term.thread != threading.get_ident()]:
-            concurrent.futures.wait(ends, _GRACE_SECONDS)
+        terms, left = self._recall()
+        if ends := [term.ended for term in terms if term.thread != threading.get_ident()]:
+            concurrent.futures.wait(ends, left)
 
     async def astop(self) -> None:
-        others = [term for term in self._recall() if term is not _own_term.get()]
-        await self._wait_for(others, _GRACE_SECONDS)
+        terms, left = self._recall()
+        await self._wait_for([term for term in terms if term is not _own_term.get()], left)
 
     @staticmethod
     async def _wait_for(terms: list[_Term], timeout: float | None = None) -> None:

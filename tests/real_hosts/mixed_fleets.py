@@ -144,12 +144,14 @@ def check_mixed_fleet(fleet: Fleet, old: Path, new: Path) -> None:
     assert fleet.start(first, slice(0, 3)) == {older}
     tokens.append(fleet.token(1))
 
-    (newer,) = fleet.start({3: new, 4: old, 5: new}, slice(3, 6))
+    second = {3: new, 4: old, 5: new}
+    (newer,) = fleet.start(second, slice(3, 6))
     assert newer != older
     # The whole list makes the two clusters meet. The agents of the older one wait outside until they have it, too.
-    for index in (3, 4, 5):
+    # The old member stays old, or the newer cluster would get a format that the old agents don't know.
+    for index, program in second.items():
         fleet.agents[index].stop()
-        assert fleet.start({index: new}, slice(0, 6)) == {newer}
+        assert fleet.start({index: program}, slice(0, 6)) == {newer}
     for index, program in first.items():
         fleet.agents[index].stop()
         assert fleet.start({index: program}, slice(0, 6)) == {newer}

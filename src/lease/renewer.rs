@@ -196,7 +196,7 @@ impl RenewalEntry {
         if let Subject::Waiter(waiter) = &mut self.subject
             && !waiter.count_renewal(now)
         {
-            runtime::log_limited!(warn, %id, "left the queue of a name, because the acquire future was not polled for too long");
+            runtime::log_limited!(warn, %id, "left the queue of a name, because this process was paused, or has not polled the acquire for too long");
             waiter.lost.send_replace(true);
             return false;
         }

@@ -20,10 +20,8 @@ const TAGS_KEY: &str = "fleet";
 const RECORD_TTL_SECS: u32 = 60;
 /// How often the daemon looks for new addresses of this machine.
 const ADDRESS_CHECK_SECS: u32 = 1;
-/// The cache of `mdns-sd` has no limit of its own. An agent has four or five records.
-const RECORDS_MAX: i64 = 10_000;
-/// The same for its timers. Each record that arrives adds two, also if it is known.
-const TIMERS_MAX: i64 = 500_000;
+/// With more records in its cache, `mdns-sd` may ignore new agents until the others expire. An agent has four or five.
+const RECORDS_MAX: i64 = 9_000;
 /// The most events that are taken at once.
 const EVENTS_MAX: usize = 256;
 /// The pause after them.
@@ -113,7 +111,7 @@ impl Daemon {
         let Ok(answer) = self.daemon.get_metrics() else { return false };
         let Ok(metrics) = answer.recv_async().await else { return false };
         let records = metrics.iter().filter(|(name, _)| name.starts_with("cached-")).map(|(_, count)| count);
-        records.sum::<i64>() > RECORDS_MAX || metrics.get("timer").is_some_and(|count| *count > TIMERS_MAX)
+        records.sum::<i64>() > RECORDS_MAX
     }
 
     /// As a drop, but waits until the announcement is withdrawn. The process may end after that.

@@ -54,7 +54,7 @@ def test_data_directory_keeps_its_name_at_another_port(lan: Lan) -> None:
     (agent,) = start(lan, [machine])
     (before,) = lan.form(machine, [agent])
     agent.stop()
-    newcomer = lan.agent(machine, "--listen", f"0.0.0.0:{before['address'].rpartition(':')[2]}")
+    newcomer = lan.agent(machine, "--learner-only", "--listen", f"0.0.0.0:{before['address'].rpartition(':')[2]}")
     lan.wait_until_waiting(machine)
     after = start(lan, [machine])[0].ready()
     assert after["address"] != before["address"] == newcomer.ready()["address"]

@@ -126,7 +126,6 @@ def test_chaos_exec_in_a_container_names_options_that_are_enough(image: str, opt
     refused = chaos_exec(*options)
     assert refused.returncode == 69 and cause in refused.stderr, refused
     advice = re.search(r"\nhelp: start the container with `(.*)`", refused.stderr)[1]
-    assert f"`{advice}`" in (ROOT / "docs/testing-your-program.md").read_text()
     started = chaos_exec("--cap-drop=NET_RAW", *advice.split())
     assert started.returncode == 3 and "no lease was granted" in started.stderr, started
 

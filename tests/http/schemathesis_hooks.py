@@ -17,7 +17,8 @@ DESCRIBED_IN_WORDS = {
         r"`unused_lease_id` must be",
         r"use either `name` or `prefix`",
         r"`token` must be a fencing token",
-        r"^a (period|permit|lock delay) is not possible",
+        r"^a (schedule|permit|lock delay) is not possible",
+        r"is no (cron expression|time zone)",
         r"looks like a pattern",
     ],
     # The state of the cluster decides these.

@@ -213,3 +213,17 @@ def test_interrupted_run_is_logged_with_its_slot(client, other, name, caplog):
     revoke(other, leases.get(timeout=PATIENCE))
 
     wait_until(lambda: re.search("the run of .* in the slot from .* was interrupted", caplog.text))
+
+
+def test_run_that_returns_at_a_close_is_not_logged_as_interrupted(run):
+    program = run("""
+        import logging
+        logging.basicConfig(stream=sys.stdout)
+        client, begun = leasehold.connect(addresses), threading.Event()
+        client.singleton(name, lambda lease: (begun.set(), lease.recalled.wait()), cron="* * * * * *")
+        begun.wait()
+        client.close()
+        leasehold._log.flush(may_switch=False)
+        print("closed", flush=True)
+    """)
+    assert [line for line in iter(program.line, "closed") if "the run of" in line] == []

@@ -72,6 +72,7 @@ class _Term:
     def __init__(self) -> None:
         self.lease: Lease | None = None
         self.was_recalled = False
+        self.was_interrupted = False
         self.ended: concurrent.futures.Future[None] = concurrent.futures.Future()
         # So that no waiter can cancel it.
         self.ended.set_running_or_notify_cancel()
@@ -197,10 +198,11 @@ class Background:
             if has_failed:
                 _logger.exception("the work under %r has failed", name)
         finally:
+            # It may log, and the process may exit as soon as the term has ended.
+            if terms is not None:
+                terms.end(has_failed, term.was_interrupted)
             self._terms.pop(term, None)
             term.ended.set_result(None)
-        if terms is not None:
-            terms.end(has_failed, term.was_recalled)
 
     @contextmanager
     def _working(self, term: _Term, lease: Lease) -> Iterator[None]:
@@ -214,6 +216,8 @@ class Background:
             yield
         finally:
             term.was_recalled = lease.recalled.is_set()
+            # As in Rust, work that returns within the grace period of a close has finished.
+            term.was_interrupted = term.was_recalled and not (self._is_stopping and lease.owned())
 
     def _recall(self) -> tuple[list[_Term], float]:
         """Ends the loops, and recalls their work. Returns it with its seconds of grace. A forked child has none."""

@@ -209,6 +209,8 @@ fn dead_machine_is_replaced_at_a_new_address() {
 fn replaced_machine_that_returns_stays_outside_also_while_no_agent_leads() {
     tell(Storage::Disks, async |fleet| {
         let cluster = replace_dead_machine(fleet).await;
+        // The status shows the new voters in the joint configuration, in which the replaced machine still votes.
+        fleet.sleep(S).await;
         [0, 1, 3].into_iter().for_each(|agent| fleet.apply(NemesisOp::PowerLoss(agent)));
         fleet.start([0, 2]);
         fleet.sleep(2 * TTL_MAX).await;

@@ -250,8 +250,16 @@ impl Registration {
             if former.is_none() && !is_needed && membership.is_committed && !membership.is_joint {
                 return;
             }
+
+            // A leader without a majority still sends a newcomer the entry that registers it.
             let former = former.map(|(node, seat)| (seat.member.addr.clone(), Hindrance::FormerSelf(*node)));
-            let wait = WaitFor::VoteOfFormerSelf.at(former.into_iter().collect());
+            let wait = if former.is_none() && !membership.is_committed {
+                let addresses = voters().map(|(_, seat)| seat.member.addr.clone());
+                WaitFor::Registration
+                    .at(addresses.map(|it| (it, Hindrance::MemberOf(self.cluster))).collect())
+            } else {
+                WaitFor::VoteOfFormerSelf.at(former.into_iter().collect())
+            };
             progress.report(self.settings.clock.as_ref(), &wait.advice());
             sleep_between(RETRY_PAUSE).await;
         }

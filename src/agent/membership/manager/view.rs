@@ -43,18 +43,20 @@ pub(super) struct Observation {
 /// How the log of a member grows.
 pub(super) struct LogProgress {
     index: u64,
-    /// When the member had all entries, or when its log last grew.
+    /// When the member last had all entries or was silent, or when its log last grew.
     pub(super) since: Moment,
     is_reported: bool,
 }
 
 impl Observation {
-    /// Notes the log index of a member, and returns since when its log has not grown although entries are missing.
-    fn note_progress(&mut self, node: NodeId, index: u64, last_index: u64) -> Moment {
+    /// Notes the log index of a member, and returns since when its log has not grown although it answers, and entries are missing.
+    fn note_progress(&mut self, node: NodeId, index: u64, last_index: u64, is_silent: bool) -> Moment {
         let now = self.last_update;
         let progress =
             self.progress.entry(node).or_insert(LogProgress { index, since: now, is_reported: false });
-        if index != progress.index || index >= last_index {
+
+        // An outage doesn't count, because a member that returns answers a heartbeat before it gets entries.
+        if index != progress.index || index >= last_index || is_silent {
             *progress = LogProgress { index, since: now, is_reported: false };
         }
         progress.since
@@ -178,13 +180,12 @@ impl MembershipManager {
             let matched_index = replication.get(node).map_or(0, |replication| replication.matched_index);
             // Such a member answers, but can't be repaired: it has lost entries that it had acknowledged. It counts as
             // silent. A new member that is still receiving its first snapshot has no index yet.
-            let stalled_since = observation.note_progress(*node, matched_index, last_index);
+            let stalled_since = observation.note_progress(*node, matched_index, last_index, is_silent);
             if *node != self.node && matched_index > 0 && now.since(stalled_since) >= self.policy.forget_after
             {
                 last_heard = last_heard.min(stalled_since);
                 if let Some(progress) = observation.progress.get_mut(node)
                     && !progress.is_reported
-                    && !is_silent
                 {
                     progress.is_reported = true;
                     tracing::warn!(
@@ -332,19 +333,21 @@ mod tests {
             registered: BTreeMap::new(),
             progress: BTreeMap::new(),
         };
-        // (time, index of the member, index of the leader, stalled since)
-        for (now, index, last_index, since) in [
-            (1, 5, 9, 1),
-            (2, 5, 10, 1),
-            (3, 6, 10, 3),
-            (4, 6, 11, 3),
-            (5, 11, 11, 5),
-            (9, 11, 11, 9),
-            (10, 11, 12, 9),
+        // (time, index of the member, index of the leader, whether it is silent, stalled since)
+        for (now, index, last_index, is_silent, since) in [
+            (1, 5, 9, false, 1),
+            (2, 5, 10, false, 1),
+            (3, 6, 10, false, 3),
+            (4, 6, 11, false, 3),
+            (5, 11, 11, false, 5),
+            (9, 11, 11, false, 9),
+            (10, 11, 12, false, 9),
+            (40, 11, 20, true, 40),
+            (41, 11, 20, false, 40),
         ] {
             observation.last_update = at(now);
             assert_eq!(
-                observation.note_progress(NodeId::from_bits(1), index, last_index),
+                observation.note_progress(NodeId::from_bits(1), index, last_index, is_silent),
                 at(since),
                 "{now}"
             );

@@ -311,6 +311,7 @@ impl Diagnose for Hindrance {
             Self::CallingMember { name, cluster } => {
                 text![user(name), ", a member of cluster {cluster}, calls from there"]
             }
+            Self::Voter => text!["it has a vote"],
             Self::FormerSelf(node) => text!["it was node {node}"],
             Self::LaterGeneration => {
                 let remedy = text![

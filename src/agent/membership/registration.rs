@@ -254,9 +254,8 @@ impl Registration {
             // A leader without a majority still sends a newcomer the entry that registers it.
             let former = former.map(|(node, seat)| (seat.member.addr.clone(), Hindrance::FormerSelf(*node)));
             let wait = if former.is_none() && !membership.is_committed {
-                let addresses = voters().map(|(_, seat)| seat.member.addr.clone());
                 WaitFor::Registration
-                    .at(addresses.map(|it| (it, Hindrance::MemberOf(self.cluster))).collect())
+                    .at(voters().map(|(_, seat)| (seat.member.addr.clone(), Hindrance::Voter)).collect())
             } else {
                 WaitFor::VoteOfFormerSelf.at(former.into_iter().collect())
             };

@@ -107,6 +107,7 @@ pub(crate) enum Hindrance {
     OtherAgent { name: String },
     MemberOf(ClusterId),
     CallingMember { name: String, cluster: ClusterId },
+    Voter,
     FormerSelf(NodeId),
     LaterGeneration,
     OtherFleet,

@@ -15,7 +15,7 @@ use super::{
     one_cluster::{restart_without_data_behind_a_cut, try_alone},
 };
 use crate::{
-    S,
+    MS, S,
     seeds::{run_seeds, seeds},
 };
 
@@ -179,8 +179,8 @@ fn one_agent_becomes_three() {
     }
 }
 
-/// cluster.md, "Replacing a dead machine".
-async fn replace_dead_machine(fleet: &Fleet) -> ClusterId {
+/// cluster.md, "Replacing a dead machine", up to the start of the new one.
+async fn unlist_dead_machine(fleet: &Fleet) -> ClusterId {
     fleet.start_with_list(&[0, 1, 2], &[0, 1, 2]);
     let cluster = fleet.settled().await;
     fleet.apply(NemesisOp::PowerLoss(2));
@@ -192,6 +192,11 @@ async fn replace_dead_machine(fleet: &Fleet) -> ClusterId {
         fleet.start_with_list(&[agent], &[0, 1, 3]);
         assert_eq!(fleet.settled().await, cluster);
     }
+    cluster
+}
+
+async fn replace_dead_machine(fleet: &Fleet) -> ClusterId {
+    let cluster = unlist_dead_machine(fleet).await;
     fleet.start_with_list(&[3], &[0, 1, 3]);
     assert_eq!(fleet.settled().await, cluster);
     fleet.until(20 * S, "the new machine votes", || fleet.voters(0) == [0, 1, 3]).await;
@@ -203,6 +208,30 @@ fn dead_machine_is_replaced_at_a_new_address() {
     for storage in [Storage::Disks, Storage::Memory] {
         tell(storage, async |fleet| _ = replace_dead_machine(fleet).await);
     }
+}
+
+#[test]
+fn replaced_machine_that_returns_during_the_change_of_voters_holds_up_a_restart_until_it_stops() {
+    tell(Storage::Disks, async |fleet| {
+        let cluster = unlist_dead_machine(fleet).await;
+        fleet.start_with_list(&[3], &[0, 1, 3]);
+        let joint = async {
+            while ![0, 1].into_iter().all(|agent| fleet.voters(agent).contains(&3)) {
+                fleet.sleep(MS / 10).await;
+            }
+        };
+        fleet.within(20 * S, "the change of voters begins", joint).await;
+        [0, 1, 3].into_iter().for_each(|agent| fleet.apply(NemesisOp::PowerLoss(agent)));
+
+        // It still votes, and the lists of the others lack it.
+        fleet.start([0, 2]);
+        fleet.sleep(2 * TTL_MAX).await;
+        fleet.start([1]);
+        fleet.all_say(&[0, 1, 2], "every list has every agent that may vote").await;
+
+        fleet.wipe([2]);
+        assert_eq!(fleet.settled().await, cluster);
+    });
 }
 
 #[test]

@@ -20,8 +20,8 @@ impl AgentBuilder {
     /// The variables are those of `leasehold agent`: `LEASEHOLD_` and the flag in capitals, such as `LEASEHOLD_DISCOVER`,
     /// `LEASEHOLD_EXPECT` and `LEASEHOLD_DATA_DIR`. The name is `LEASEHOLD_AGENT_NAME`, and the secret `LEASEHOLD_SECRET`.
     /// The module `environment` lists all of them. An empty variable counts as
-    /// not set, and an [unknown](crate::environment::unknown_variables) one gets a warning in the log. Paths are used as
-    /// they are written: unlike the CLI, this expands no `~` and no variable in them, and refuses a missing path that has one.
+    /// not set, and an [unknown](crate::environment::unknown_variables) one gets a warning in the log. A path that exists
+    /// is used as it is written. In any other, a leading `~` and each `$NAME` or `${NAME}` are expanded.
     ///
     /// The variables for HTTP, `LEASEHOLD_LOG_FORMAT` and `LEASEHOLD_CONFIG` have no effect here, and get a warning.
     ///

@@ -69,5 +69,5 @@ pub mod values {
         settings::{parse_names, set, setting_names},
         variables::{contains_secret, describe_empty_quotes, parse_switch},
     };
-    pub use crate::runtime::paths::{check_missing_parts, may_exist};
+    pub use crate::runtime::paths::{expand_path, may_exist, path_from_text};
 }

@@ -1,9 +1,10 @@
 //! Paths that are used after the call that took them. The program may change its working directory meanwhile.
 //!
-//! Also paths from variables, which no shell may have expanded. An agent creates a data directory that is missing, and has then
+//! Also paths from settings, which no shell may have expanded. An agent creates a data directory that is missing, and has then
 //! forgotten its votes. So a path that exists always means that file, and a missing path that looks like a mistake is refused.
 
 use std::{
+    env::{self, VarError},
     io::ErrorKind,
     path::{Path, PathBuf},
 };
@@ -45,19 +46,50 @@ pub(crate) const PRIVATE_DIRECTORY_VARIABLE: &str = "LEASEHOLD_LOCAL_DIR";
 
 /// The path in a variable, without the white space around it. An empty variable counts as not set.
 pub(crate) fn path_from_variable(variable: &str) -> Result<Option<PathBuf>, String> {
-    path_from_text(std::env::var_os(variable).unwrap_or_default().into())
+    path_from_text(env::var_os(variable).unwrap_or_default().into())
 }
 
 /// The same for a path from any other setting.
-pub(crate) fn path_from_text(written: PathBuf) -> Result<Option<PathBuf>, String> {
+pub fn path_from_text(written: PathBuf) -> Result<Option<PathBuf>, String> {
     let path = match written.to_str().map(str::trim) {
         Some("") => return Ok(None),
         Some(trimmed) if !may_exist(&written) => PathBuf::from(trimmed),
         _ => written,
     };
+    expand_path(path).map(Some)
+}
 
-    check_missing_parts(&path)?;
-    Ok(Some(path))
+/// Expands `~` at the start of a path, and each `$NAME` or `${NAME}`.
+pub fn expand_path(path: PathBuf) -> Result<PathBuf, String> {
+    let Some(text) = path.to_str().filter(|_| !may_exist(&path)) else { return Ok(path) };
+    if text.is_empty() {
+        return Err("it is empty; give a path".to_owned());
+    }
+
+    // Below `~` or `$NAME`, too, a folder that exists with a `$` in its name is that folder.
+    let (start, rest) = text.split_at(text.find('/').unwrap_or(text.len()));
+    let with_start_expanded = PathBuf::from(expand(start)? + rest);
+    if may_exist(&with_start_expanded) {
+        return Ok(with_start_expanded);
+    }
+
+    let expanded = PathBuf::from(expand(text)?);
+    check_missing_parts(&expanded)?;
+    Ok(expanded)
+}
+
+/// An empty value counts as none, or `$NAME/data` would be `/data`.
+fn expand(text: &str) -> Result<String, String> {
+    let home = || env::home_dir()?.into_os_string().into_string().ok().filter(|home| !home.is_empty());
+    let variable = |name: &str| match env::var(name) {
+        Ok(value) if !value.is_empty() => Ok(Some(value)),
+        Ok(_) | Err(VarError::NotPresent) => Err("is not set"),
+        Err(VarError::NotUnicode(_)) => Err("is not in UTF-8"),
+    };
+
+    shellexpand::full_with_context(text, home, variable).map(String::from).map_err(|error| {
+        format!("the variable {} {}; set it, or write the whole path", error.var_name, error.cause)
+    })
 }
 
 /// Also true if the permissions hide the answer.
@@ -67,7 +99,7 @@ pub fn may_exist(path: &Path) -> bool {
 }
 
 /// Refuses the names that nobody wants for a new file or folder. The path was meant to lead elsewhere, perhaps to existing data.
-pub fn check_missing_parts(path: &Path) -> Result<(), String> {
+fn check_missing_parts(path: &Path) -> Result<(), String> {
     let is_space = |c: char| c.is_whitespace() || c == '\u{feff}';
     let missing = path.ancestors().take_while(|part| !may_exist(part)).filter_map(Path::file_name);
 
@@ -101,7 +133,7 @@ pub(crate) fn program_path(path: PathBuf) -> PathBuf {
 /// The absolute form of this path. Symbolic links stay, because mounted secrets are replaced through them.
 pub(crate) fn absolute_path(path: PathBuf) -> PathBuf {
     // After `sudo -u`, a process may use its working directory, but none above it. Then only the relative path works.
-    let is_reachable = || std::env::current_dir().is_ok_and(|directory| directory.exists());
+    let is_reachable = || env::current_dir().is_ok_and(|directory| directory.exists());
     if path.is_absolute() || !is_reachable() {
         return path;
     }

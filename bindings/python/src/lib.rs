@@ -67,8 +67,8 @@ mod _native {
         releasing_method::ReleasingMethod,
         secret::{generate_secret, issue_ticket, read_secret, read_ticket},
         settings::{
-            choose, connect, connect_local, connect_per_host, init_cluster, is_local, start_agent,
-            unknown_variables, unread_agent_variables,
+            choose, connect, connect_local, connect_per_host, init_cluster, is_local, path_from_text,
+            start_agent, unknown_variables, unread_agent_variables,
         },
         shards::{ShardWorker, shard_of},
         test_cluster::TestCluster,

@@ -65,6 +65,12 @@ pub(crate) fn unread_agent_variables() -> Vec<String> {
     leasehold::environment::values::unread_agent_variables("agent.serve_http()")
 }
 
+/// The path that the text of a setting means.
+#[pyfunction]
+pub(crate) fn path_from_text(text: PathBuf) -> PyResult<Option<PathBuf>> {
+    values::path_from_text(text).map_err(|why| rejected(Diagnostic::of(why)))
+}
+
 /// What the environment makes of this process.
 #[pyfunction]
 pub(crate) fn choose() -> PyResult<&'static str> {

@@ -54,6 +54,21 @@ def test_agent_takes_settings_as_people_write_them(tmp_path: Path, monkeypatch: 
     assert os.listdir(tmp_path) == ["home"] and os.listdir(tmp_path / "home/data")
 
 
+@pytest.mark.parametrize("written", ["~/data", "$HOME/data", "${HOME}/data\n"])
+@pytest.mark.parametrize("is_keyword", [True, False])
+def test_data_directory_is_expanded_as_in_the_cli_and_closed_in_a_child(written, is_keyword, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))
+    monkeypatch.setenv("LEASEHOLD_DATA_DIR", "" if is_keyword else written)
+    (address,) = free_addresses(1)
+    settings = {"data_dir": written} if is_keyword else {}
+    with leasehold.Agent.from_env(listen=address, founders=[address], **settings):
+        if (child := os.fork()) == 0:
+            os._exit(any(tmp_path in file.resolve().parents for file in Path("/proc/self/fd").iterdir()))
+        assert os.waitpid(child, 0)[1] == 0
+    assert os.listdir(tmp_path) == ["home"] and os.listdir(tmp_path / "home/data")
+
+
 def test_fence_takes_paths_as_people_write_them(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -26,7 +26,7 @@ use clap::{
 };
 use leasehold::{
     diagnostics::{Diagnose, Diagnostic},
-    environment::values::contains_secret,
+    environment::values::{contains_secret, expand_path},
 };
 use toml::{
     Spanned,
@@ -67,7 +67,7 @@ pub(crate) fn definition() -> clap::Command {
 fn accept_usual_input(command: clap::Command) -> clap::Command {
     command.mut_subcommands(accept_usual_input).mut_args(|arg| {
         if is_path(&arg) {
-            arg.value_parser(PathBufValueParser::new().try_map(path::resolve))
+            arg.value_parser(PathBufValueParser::new().try_map(expand_path))
         } else {
             let has_choices = arg.get_action().takes_values() && !arg.get_possible_values().is_empty();
             arg.ignore_case(has_choices)

@@ -7,7 +7,7 @@ use std::{os::unix::fs::FileTypeExt as _, path::Path};
 
 use leasehold::{
     diagnostics::{Diagnose as _, Diagnostic, user},
-    environment::values::parse_names,
+    environment::values::{expand_path, parse_names},
     http::values::{TOKEN_BYTES_MIN, parse_bearer_token},
     leases::look_alike,
     members::AgentName,
@@ -116,7 +116,7 @@ fn read_file(path: &Path, files: &mut Files) -> Result<Permissions, CliError> {
                 "[token.{name}] needs `file`, the path of a file with the token"
             ))));
         };
-        let token = path::beside(path, token).map_or_else(|| path::resolve(token.clone()), Ok);
+        let token = path::beside(path, token).map_or_else(|| expand_path(token.clone()), Ok);
         let token = token.map_err(|cause| {
             error(Diagnostic::of(format!("[token.{name}]")).because("`file` can't be used").because(cause))
         })?;

@@ -59,16 +59,16 @@ async fn empty_or_contradictory_environment_is_refused_with_the_three_choices() 
 }
 
 #[tokio::test]
-async fn new_path_that_no_shell_has_expanded_is_refused() {
+async fn new_path_that_cant_be_expanded_is_refused() {
     let cases: [Variables<'_>; 4] = [
-        &[("DISCOVER", "127.0.0.1:1"), ("DATA_DIR", "/dev/shm/${STATE}/data")],
-        &[("DISCOVER", "127.0.0.1:1"), ("DATA_DIR", "~/data")],
-        &[("CONNECT", "127.0.0.1:1"), ("WILL_DIR", "/dev/shm/wills-$USER")],
-        &[("LOCAL", "true"), ("LOCAL_DIR", "/dev/shm/$USER")],
+        &[("DISCOVER", "127.0.0.1:1"), ("DATA_DIR", "/dev/shm/${UNSET}/data")],
+        &[("DISCOVER", "127.0.0.1:1"), ("DATA_DIR", "~root/data")],
+        &[("CONNECT", "127.0.0.1:1"), ("WILL_DIR", "/dev/shm/wills-$UNSET")],
+        &[("LOCAL", "true"), ("LOCAL_DIR", "/dev/shm/$UNSET")],
     ];
     let Some(case) = run_with(&cases) else { return };
     let error = leasehold::from_env().await.unwrap_err().to_string();
-    assert!(error.contains(cases[case][1].0) && error.contains("no shell has expanded"), "{error}");
+    assert!(error.contains(cases[case][1].0) && error.contains("write the whole path"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

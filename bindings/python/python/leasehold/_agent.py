@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Literal
 
 from . import _native
-from ._arguments import Duration, expanded_path, refuse_secret, seconds, timeout_seconds
+from ._arguments import Duration, refuse_secret, seconds, timeout_seconds
 from ._cluster import Cluster, Tls, check_name, checked_cluster_name, warn_of_unknown_variables
 from ._coroutines import begins_even_if_cancelled
 from ._events import result, wait
@@ -30,7 +30,7 @@ _DURATIONS = ("ttl", "ttl_max", "dead_after", "forget_after")
 def _text(name: str, value: Any) -> str:
     """An argument of `Agent` as the text of its flag, which the library reads."""
     if name == "data_dir":
-        return expanded_path(value)
+        return refuse_secret(os.fsdecode(value), "a path")
     if name == "cluster_name":
         return checked_cluster_name(value)
     if isinstance(value, str):
@@ -71,8 +71,9 @@ def _start_agent(from_env: bool, arguments: dict[str, Any]) -> _native.Handle:
     handle = wait(_native.start_agent(settings | {"texts": list(texts.items())}))
     if (port := handle.port()) is not None:
         close_listener_after_fork(port)
-    if data_dir := texts.get("data_dir") or (from_env and os.environ.get("LEASEHOLD_DATA_DIR")):
-        close_after_fork(expanded_path(data_dir))
+    variable = os.environ.get("LEASEHOLD_DATA_DIR", "") if from_env else ""
+    if data_dir := _native.path_from_text(texts.get("data_dir", variable)):
+        close_after_fork(data_dir)
     return handle
 
 

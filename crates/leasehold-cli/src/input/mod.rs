@@ -3,7 +3,7 @@
 //! | file | content |
 //! | --- | --- |
 //! | `file.rs` | reads a file up to its size limit |
-//! | `path.rs` | paths that no shell has expanded |
+//! | `path.rs` | relative paths in files of settings |
 //! | `toml_syntax.rs` | parses TOML, and says where a mistake is |
 //! | `names.rs` | warns about names that look like others |
 

@@ -80,8 +80,7 @@ impl LeaseRequest {
                 let attempt = move |lease| run_and_log(name, move || work(lease));
                 terms.end(match terms::serve(lease, |lease| lease, grace_period, attempt).await {
                     Ended { output: Some(Err(Failed)), .. } => TermEnd::Failed,
-                    Ended { was_valid: true, has_yielded: false, .. } => TermEnd::Returned,
-                    _ => TermEnd::Recalled,
+                    Ended { end, .. } => end,
                 });
             }
         });

@@ -38,6 +38,13 @@ pub enum TermEnd {
     Failed,
 }
 
+impl TermEnd {
+    /// For work that has just returned without an error. A stop's recall doesn't count: within its grace period, the work has finished.
+    pub fn at_return(lease: &Lease) -> Self {
+        if lease.check().is_ok() && !lease.is_yielding() { Self::Returned } else { Self::Recalled }
+    }
+}
+
 /// What one loop remembers between its terms.
 #[derive(Default)]
 pub struct Terms {
@@ -131,8 +138,8 @@ pub(super) struct Ended<Output> {
     pub(super) output: Option<Output>,
     /// Whether the lease was valid when the work returned.
     pub(super) was_valid: bool,
-    /// Whether a waiter had recalled the lease when the work returned.
-    pub(super) has_yielded: bool,
+    /// How the term has ended, unless the output is an error.
+    pub(super) end: TermEnd,
     /// The loss, if there was one before the release.
     pub(super) loss: Option<LeaseLost>,
 }
@@ -200,12 +207,13 @@ async fn run<Fut: Future>(
                 return Ended {
                     output: None,
                     was_valid: false,
-                    has_yielded: false,
+                    end: TermEnd::Recalled,
                     loss: lease.check().err(),
                 };
             }
         },
     };
+    let end = TermEnd::at_return(lease);
     let was_valid = lease.check().is_ok();
     let has_yielded = lease.is_yielding();
     drop(work);
@@ -224,7 +232,7 @@ async fn run<Fut: Future>(
         grace.await;
     };
     runtime::select2(clones_dropped, time_is_over).await;
-    Ended { output: Some(output), was_valid, has_yielded, loss: lease.check().err() }
+    Ended { output: Some(output), was_valid, end, loss: lease.check().err() }
 }
 
 #[cfg(test)]

@@ -19,6 +19,7 @@ use leasehold::{
     diagnostics::Diagnostic,
     errors::{LossReason, TransferError},
     leases::{Name, TransferTo},
+    loops::TermEnd,
     members::AgentName,
     shards::Shard,
 };
@@ -419,6 +420,13 @@ impl Lease {
                 None => shared.wait_for(|lease| async move { lease.recalled().await }).await,
             }
             Ok::<_, leasehold::Error>(())
+        })
+    }
+
+    /// Whether work that returns now has been cut short.
+    fn is_interrupted(&self) -> bool {
+        self.shared.get().map_or(true, |shared| {
+            shared.stopped.initialized() || TermEnd::at_return(&shared.lease()) == TermEnd::Recalled
         })
     }
 

@@ -6,6 +6,7 @@ import queue
 import re
 import signal
 import threading
+import types
 
 import leasehold
 import pytest
@@ -227,3 +228,23 @@ def test_run_that_returns_at_a_close_is_not_logged_as_interrupted(run):
         print("closed", flush=True)
     """)
     assert [line for line in iter(program.line, "closed") if "the run of" in line] == []
+
+
+def test_work_that_has_yielded_is_interrupted_also_at_a_close(client, other, name, monkeypatch):
+    """Only a scheduled job shows how its last term has ended, and that can't yield. So this test looks inside."""
+    begun, has_yielded, ends = threading.Event(), threading.Event(), queue.Queue()
+    terms = types.SimpleNamespace(end=lambda has_failed, was_interrupted: ends.put(was_interrupted))
+    monkeypatch.setattr(leasehold.Lock, "_as_singleton", lambda lock: terms)
+
+    def work(lease):
+        begun.set()
+        lease.recalled.wait()
+        has_yielded.set()
+        wait_until(lambda: client._background._is_stopping)
+
+    client.singleton(name, work, ttl=LONG, yield_to=True, yield_after=0)
+    assert begun.wait(PATIENCE)
+    other.singleton(name, lambda lease: lease.recalled.wait())
+    assert has_yielded.wait(PATIENCE)
+    client.close()
+    assert ends.get(timeout=PATIENCE)

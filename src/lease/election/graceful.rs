@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::{Election, Leadership};
 use crate::{
     error::AcquireError,
-    lease::terms::{self, Ended, Terms},
+    lease::terms::{self, Ended, TermEnd, Terms},
 };
 
 /// What the work of a [singleton](crate::leases::LeaseRequest::singleton) or of [`Election::lead_gracefully`] returns:
@@ -104,13 +104,13 @@ impl Election {
         let mut terms = Terms::default();
         loop {
             let leadership = Leadership::from(terms.next(&request).await?);
-            let Ended { output, was_valid, has_yielded, loss } =
+            let Ended { output, was_valid, end, loss } =
                 terms::serve(leadership, Leadership::lease, grace_period, &mut work).await;
 
             let is_stopping = self.cluster.context.renewer.is_recalling();
             match (output, loss) {
                 (Some(output), _) if output.is_error() => return Ok(output),
-                (Some(_), _) if was_valid && has_yielded && !is_stopping => {
+                (Some(_), _) if was_valid && end == TermEnd::Recalled && !is_stopping => {
                     tracing::debug!(name = %self.name, "the leader has yielded; campaigning again");
                 }
                 (Some(output), _) if was_valid => return Ok(output),

@@ -216,8 +216,7 @@ class Background:
             yield
         finally:
             term.was_recalled = lease.recalled.is_set()
-            # As in Rust, work that returns within the grace period of a close has finished.
-            term.was_interrupted = term.was_recalled and not (self._is_stopping and lease.owned())
+            term.was_interrupted = lease._native.is_interrupted()
 
     def _recall(self) -> tuple[list[_Term], float]:
         """Ends the loops, and recalls their work. Returns it with its seconds of grace. A forked child has none."""

@@ -151,15 +151,18 @@ pub(crate) async fn guard(args: GuardArgs) -> Result<(), CliError> {
         return Ok(());
     }
 
-    let Some(Launched { process: command, pipe, watchdog }) = launch(&args, streams, deadline, &mut to_run)
-    else {
-        return Ok(());
+    let Launched { process: command, pipe, watchdog } = match launch(&args, streams, deadline, &mut to_run) {
+        Ok(launched) => launched,
+        Err(failure) => {
+            to_run.send(failure);
+            return Ok(());
+        }
     };
     // This also measures how long a scan takes.
     let can_scan = tree.is_alive().is_some();
     let mut guard = Guard {
         command: Some(command),
-        watchdog: watchdog.ok(),
+        watchdog,
         started: SystemClock.now(),
         next_look: Moment::ZERO,
         messages,

@@ -56,7 +56,7 @@ use tokio::{
 
 use super::{
     exit::{ENDING_SIGNALS, KEYBOARD_SIGNALS},
-    guard_protocol::{FromGuard, Sender, ToGuard, receive_with_streams},
+    guard_protocol::{FromGuard, Sender, ToGuard, decode, receive_with_streams},
     launch::{Launched, launch},
     process_group::ProcessGroup,
     process_tree::{ProcessTree, become_subreaper},
@@ -379,7 +379,7 @@ impl Guard {
         let message = async {
             let line = self.messages.next_line().await;
             // An unknown message counts as a closed socket.
-            Event::Message(line.ok().flatten().and_then(|line| line.parse().ok()))
+            Event::Message(line.ok().flatten().and_then(|line| decode(&line)))
         };
         if self.has_unreaped {
             return match select2(message, ready(())).await {

@@ -25,7 +25,7 @@ use tokio::{
 
 use super::{
     guard,
-    guard_protocol::{FromGuard, Sender, ToGuard, send_with_streams},
+    guard_protocol::{FromGuard, Sender, ToGuard, decode, send_with_streams},
     process_group::ProcessGroup,
     process_tree::{ProcessTree, become_subreaper, own_children},
     reporter::Reporter,
@@ -152,7 +152,7 @@ impl GuardHandle {
         let within = START_TIMEOUT.min(self.time_until_overdue());
         let answer = runtime::timeout(within, self.messages.next_line()).await;
         let is_gone = matches!(answer, Some(Ok(None) | Err(_)));
-        match answer.and_then(Result::ok).flatten().and_then(|line| line.parse().ok()) {
+        match answer.and_then(Result::ok).flatten().and_then(|line| decode(&line)) {
             Some(FromGuard::Started) => {
                 tracing::info!(
                     "a watchdog is armed: the kernel kills the command with SIGKILL if its lease is not renewed"
@@ -184,11 +184,11 @@ impl GuardHandle {
     pub(super) async fn next_message(&mut self) -> Option<FromGuard> {
         loop {
             let line = self.messages.next_line().await.ok().flatten()?;
-            match line.parse() {
-                Ok(FromGuard::AllEnded) => self.all_ended = true,
-                Ok(FromGuard::HasDeadline(deadline)) => self.known_deadline = deadline,
-                Ok(message) => return Some(message),
-                Err(()) => {}
+            match decode(&line) {
+                Some(FromGuard::AllEnded) => self.all_ended = true,
+                Some(FromGuard::HasDeadline(deadline)) => self.known_deadline = deadline,
+                Some(message) => return Some(message),
+                None => {}
             }
         }
     }

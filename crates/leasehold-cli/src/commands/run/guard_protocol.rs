@@ -4,11 +4,9 @@
 //! the clock.
 
 use std::{
-    fmt,
     io::{self, IoSlice, IoSliceMut},
     mem::MaybeUninit,
     os::fd::{AsFd, BorrowedFd, OwnedFd},
-    str::FromStr,
 };
 
 use leasehold::time::Moment;
@@ -19,6 +17,8 @@ use rustix::{
         SendFlags, recvmsg, sendmsg,
     },
 };
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde_json::{Value, json};
 use tokio::net::{UnixStream, unix::OwnedWriteHalf};
 
 /// Standard input, output and error.
@@ -29,10 +29,11 @@ const FIRST_MESSAGE_BYTES_MAX: usize = 64;
 const UNSENT_BYTES_MAX: usize = 4096;
 
 /// From `run` to the guard.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub(super) enum ToGuard {
     /// The lease ends at this moment, unless a later deadline follows. Both processes read the same clock.
-    Deadline(Moment),
+    Deadline(#[serde(with = "nanos")] Moment),
     /// End the command now.
     EndCommand,
     /// Send this signal to the command alone.
@@ -40,7 +41,8 @@ pub(super) enum ToGuard {
 }
 
 /// From the guard to `run`.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub(super) enum FromGuard {
     /// The command has started, under a watchdog.
     Started,
@@ -53,7 +55,7 @@ pub(super) enum FromGuard {
     /// The guard has not started the command, because the deadline is too near.
     TooLate,
     /// The guard has read this deadline.
-    HasDeadline(Moment),
+    HasDeadline(#[serde(with = "nanos")] Moment),
     /// A process of the command wants to use the terminal.
     WantsTerminal,
     /// The command's group has received SIGTSTP.
@@ -80,84 +82,37 @@ pub(super) enum FromGuard {
     AllEnded,
 }
 
-impl fmt::Display for ToGuard {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Deadline(deadline) => write!(f, "deadline {}", deadline.as_nanos()),
-            Self::EndCommand => f.write_str("end-command"),
-            Self::SignalCommand(signal) => write!(f, "signal-command {signal}"),
-        }
+/// A [`Moment`] can't be serialized, because it means nothing on another machine.
+mod nanos {
+    use leasehold::time::Moment;
+    use serde::{Deserialize as _, Deserializer, Serializer};
+
+    pub(super) fn serialize<S: Serializer>(moment: &Moment, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_u64(moment.as_nanos())
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Moment, D::Error> {
+        u64::deserialize(deserializer).map(Moment::from_nanos)
     }
 }
 
-impl FromStr for ToGuard {
-    type Err = ();
-
-    fn from_str(line: &str) -> Result<Self, ()> {
-        match line.split_once(' ') {
-            None if line == "end-command" => Ok(Self::EndCommand),
-            Some(("signal-command", signal)) => signal.parse().map(Self::SignalCommand).map_err(drop),
-            Some(("deadline", nanos)) => {
-                nanos.parse().map(|nanos| Self::Deadline(Moment::from_nanos(nanos))).map_err(drop)
-            }
-            _ => Err(()),
-        }
+/// The line of a message: the name of its variant, and its value if it has one, as in `not-started 2`.
+fn encode(message: impl Serialize) -> String {
+    let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    let message = json!(message);
+    match message.as_object().and_then(|variant| variant.iter().next()) {
+        Some((name, value)) => format!("{name} {}\n", text(value)),
+        None => format!("{}\n", text(&message)),
     }
 }
 
-impl fmt::Display for FromGuard {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Started => f.write_str("started"),
-            Self::NotStarted(errno) => write!(f, "not-started {errno}"),
-            Self::Unwatched(errno) => write!(f, "unwatched {errno}"),
-            Self::NoWatchdog(errno) => write!(f, "no-watchdog {errno}"),
-            Self::HasDeadline(deadline) => write!(f, "has-deadline {}", deadline.as_nanos()),
-            Self::TooLate => f.write_str("too-late"),
-            Self::WantsTerminal => f.write_str("wants-terminal"),
-            Self::StopRequested => f.write_str("stop-requested"),
-            Self::Stopped(signal) => write!(f, "stopped {signal}"),
-            Self::Exited(code) => write!(f, "exited {code}"),
-            Self::Killed(signal) => write!(f, "killed {signal}"),
-            Self::Received(signal) => write!(f, "received {signal}"),
-            Self::DeadlineNear => f.write_str("deadline-near"),
-            Self::LetGo(processes) => write!(f, "let-go {processes}"),
-            Self::Lingering(processes) => write!(f, "lingering {processes}"),
-            Self::CutShort(processes) => write!(f, "cut-short {processes}"),
-            Self::LeftBehind(count) => write!(f, "left-behind {count}"),
-            Self::AllEnded => f.write_str("all-ended"),
-        }
-    }
-}
-
-impl FromStr for FromGuard {
-    type Err = ();
-
-    fn from_str(line: &str) -> Result<Self, ()> {
-        let (kind, value) = line.split_once(' ').unwrap_or((line, ""));
-        let number = || value.parse().map_err(drop);
-        Ok(match kind {
-            "started" => Self::Started,
-            "not-started" => Self::NotStarted(number()?),
-            "unwatched" => Self::Unwatched(number()?),
-            "no-watchdog" => Self::NoWatchdog(number()?),
-            "has-deadline" => Self::HasDeadline(Moment::from_nanos(value.parse().map_err(drop)?)),
-            "too-late" => Self::TooLate,
-            "wants-terminal" => Self::WantsTerminal,
-            "stop-requested" => Self::StopRequested,
-            "stopped" => Self::Stopped(number()?),
-            "exited" => Self::Exited(number()?),
-            "killed" => Self::Killed(number()?),
-            "received" => Self::Received(number()?),
-            "deadline-near" => Self::DeadlineNear,
-            "let-go" => Self::LetGo(value.to_owned()),
-            "lingering" => Self::Lingering(value.to_owned()),
-            "cut-short" => Self::CutShort(value.to_owned()),
-            "left-behind" => Self::LeftBehind(number()?),
-            "all-ended" => Self::AllEnded,
-            _ => return Err(()),
-        })
-    }
+/// The message in a line without its end.
+pub(super) fn decode<M: DeserializeOwned>(line: &str) -> Option<M> {
+    let message = match line.split_once(' ') {
+        Some((name, value)) => json!({ name: value.parse().map_or_else(|_| json!(value), Value::Number) }),
+        None => json!(line),
+    };
+    serde_json::from_value(message).ok()
 }
 
 /// Sends messages without ever blocking.
@@ -179,18 +134,18 @@ impl Sender {
     /// Sends the message now, or later with [`flush`](Self::flush). Returns whether everything is sent. Drops the
     /// message if too many are waiting: the reader has been stopped for long, and a repetition of earlier messages
     /// doesn't help it.
-    pub(super) fn send(&mut self, message: impl fmt::Display) -> bool {
-        let line = format!("{message}\n");
+    pub(super) fn send(&mut self, message: impl Serialize) -> bool {
+        let line = encode(message);
         if self.unsent.len() + line.len() <= UNSENT_BYTES_MAX {
             self.unsent.extend_from_slice(line.as_bytes());
         } else {
-            tracing::debug!(%message, "dropped: the other process doesn't read");
+            tracing::debug!(line, "dropped: the other process doesn't read");
         }
         self.flush()
     }
 
     /// Sends the message only if it can be sent now. For messages that will be repeated, or are useless later.
-    pub(super) fn send_now_or_never(&mut self, message: impl fmt::Display) {
+    pub(super) fn send_now_or_never(&mut self, message: impl Serialize) {
         if self.flush() {
             self.send(message);
         }
@@ -213,20 +168,19 @@ impl Sender {
 /// Sends the first message on a socket, together with the streams that the command will have.
 pub(super) fn send_with_streams(
     socket: impl AsFd,
-    message: impl fmt::Display,
+    message: ToGuard,
     streams: [BorrowedFd<'_>; STREAMS],
 ) -> io::Result<()> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(STREAMS))];
     let mut control = SendAncillaryBuffer::new(&mut space);
     control.push(SendAncillaryMessage::ScmRights(&streams));
     // An empty socket has room for the whole message.
-    let line = format!("{message}\n");
-    sendmsg(socket, &[IoSlice::new(line.as_bytes())], &mut control, SendFlags::empty())?;
+    sendmsg(socket, &[IoSlice::new(encode(message).as_bytes())], &mut control, SendFlags::empty())?;
     Ok(())
 }
 
 /// Receives the first message and the streams that the command will have. `None` if anything is wrong with them.
-pub(super) fn receive_with_streams<M: FromStr>(socket: impl AsFd) -> Option<(M, [OwnedFd; STREAMS])> {
+pub(super) fn receive_with_streams(socket: impl AsFd) -> Option<(ToGuard, [OwnedFd; STREAMS])> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(STREAMS))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
     let mut bytes = [0; FIRST_MESSAGE_BYTES_MAX];
@@ -244,7 +198,7 @@ pub(super) fn receive_with_streams<M: FromStr>(socket: impl AsFd) -> Option<(M, 
     // other thread that could start a process in between.
     streams.iter().try_for_each(|stream| fcntl_setfd(stream, FdFlags::CLOEXEC)).ok()?;
     let line = std::str::from_utf8(bytes.get(..received.bytes)?).ok()?;
-    Some((line.trim_end().parse().ok()?, streams.try_into().ok()?))
+    Some((decode(line.trim_end())?, streams.try_into().ok()?))
 }
 
 #[cfg(test)]
@@ -256,7 +210,7 @@ mod tests {
         for message in
             [ToGuard::Deadline(Moment::from_nanos(u64::MAX)), ToGuard::EndCommand, ToGuard::SignalCommand(1)]
         {
-            assert_eq!(message.to_string().parse(), Ok(message));
+            assert_eq!(decode(encode(message).trim_end()), Some(message));
         }
         for message in [
             FromGuard::Started,
@@ -277,9 +231,16 @@ mod tests {
             FromGuard::DeadlineNear,
             FromGuard::AllEnded,
         ] {
-            assert_eq!(message.to_string().parse(), Ok(message));
+            assert_eq!(decode(encode(&message).trim_end()), Some(message));
         }
-        assert_eq!("nonsense".parse::<FromGuard>(), Err(()));
-        assert_eq!("deadline soon".parse::<ToGuard>(), Err(()));
+        assert_eq!(decode::<FromGuard>("nonsense"), None);
+        assert_eq!(decode::<ToGuard>("deadline soon"), None);
+    }
+
+    #[test]
+    fn a_line_has_the_name_and_the_bare_value() {
+        assert_eq!(encode(ToGuard::Deadline(Moment::from_nanos(7))), "deadline 7\n");
+        assert_eq!(encode(ToGuard::EndCommand), "end-command\n");
+        assert_eq!(encode(FromGuard::LetGo(r#""ssh" (7)"#.to_owned())), "let-go \"ssh\" (7)\n");
     }
 }

@@ -113,7 +113,10 @@ pub use crate::write_lease::conformance;
 #[doc(hidden)]
 pub use crate::types::text;
 #[doc(hidden)]
-pub use crate::{error::diagnostics, interface::groups::loops};
+pub use crate::{
+    error::diagnostics,
+    interface::groups::{loops, select},
+};
 
 /// Declares a module for each of these pages in `docs/`. rustdoc shows it, and runs its examples as tests.
 macro_rules! pages {

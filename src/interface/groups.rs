@@ -26,6 +26,12 @@ pub mod loops {
     pub use crate::lease::{TermEnd, Terms};
 }
 
+/// Waits for the first of several futures, for the CLI and the Python package.
+#[doc(hidden)]
+pub mod select {
+    pub use crate::runtime::{Either, race, select2};
+}
+
 /// Workers that divide the shards of a group among themselves. See [`ClusterHandle::shards`](crate::ClusterHandle::shards).
 pub mod shards {
     pub use crate::lease::{Shard, ShardRequest, ShardWorker, WorkerInfo, shard_of};

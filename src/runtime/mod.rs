@@ -76,12 +76,12 @@ mod turns;
 #[cfg(feature = "chaos")]
 pub(crate) mod watch;
 
+pub use self::race::race;
 pub(crate) use self::{
     foreign::run_foreign,
     host::{Host, HostSettings, is_on_own_thread},
     kill_timer::{Alarm, KillTimer},
     log_limit::{LogLimit, SummedLog, log_limited},
-    race::race,
     recent_delay::RecentDelay,
     signals::termination_signal,
     stopwatch::Stopwatch,
@@ -160,8 +160,10 @@ pub(crate) async fn yield_now() {
 
 /// The result of [`select2`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Either<A, B> {
+pub enum Either<A, B> {
+    /// The first future's.
     First(A),
+    /// The second future's.
     Second(B),
 }
 
@@ -183,7 +185,7 @@ pub(crate) fn guarded<S, L: Future, F: Future>(_lease: &S, lost: L, work: F) -> 
 
 /// Waits until one of two futures is ready, and drops the other one. If both are ready, the first one wins,
 /// so that a simulation can replay the choice.
-pub(crate) fn select2<A: Future, B: Future>(first: A, second: B) -> Select2<A, B> {
+pub fn select2<A: Future, B: Future>(first: A, second: B) -> Select2<A, B> {
     Select2 { second, first }
 }
 
@@ -191,7 +193,7 @@ pin_project_lite::pin_project! {
     /// The future of [`select2`]. An `async fn` would contain each argument twice, so that the size of a request would
     /// double with each timeout around it.
     #[must_use]
-    pub(crate) struct Select2<A, B> {
+    pub struct Select2<A, B> {
         #[pin]
         second: B,
         #[pin]

@@ -12,7 +12,7 @@ use std::{
 ///
 /// If several are ready, the one that was added first wins, so that a simulation can replay the choice. All are
 /// dropped together with the race, the last one first.
-pub(crate) fn race<F, O, T>(future: F, outcome: O) -> Race<Pending<T>, F, O>
+pub fn race<F, O, T>(future: F, outcome: O) -> Race<Pending<T>, F, O>
 where
     F: Future,
     O: Fn(F::Output) -> T,
@@ -23,7 +23,7 @@ where
 pin_project_lite::pin_project! {
     /// The future of [`race()`].
     #[must_use]
-    pub(crate) struct Race<Earlier, F, O> {
+    pub struct Race<Earlier, F, O> {
         #[pin]
         future: F,
         outcome: O,
@@ -34,11 +34,7 @@ pin_project_lite::pin_project! {
 
 impl<Earlier: Future, F, O> Race<Earlier, F, O> {
     /// Adds a future, which is polled only while all earlier ones are pending.
-    pub(crate) fn or<Next, NextOutcome>(
-        self,
-        future: Next,
-        outcome: NextOutcome,
-    ) -> Race<Self, Next, NextOutcome>
+    pub fn or<Next, NextOutcome>(self, future: Next, outcome: NextOutcome) -> Race<Self, Next, NextOutcome>
     where
         Next: Future,
         NextOutcome: Fn(Next::Output) -> Earlier::Output,

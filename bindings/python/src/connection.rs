@@ -2,17 +2,18 @@
 
 use std::{
     collections::BTreeMap,
-    future::poll_fn,
     ops::Deref,
-    pin::pin,
     sync::{
         Arc, Mutex,
         atomic::{AtomicU64, Ordering},
     },
-    task::Poll,
 };
 
-use leasehold::{Agent, Client, ClusterHandle, diagnostics::Diagnostic};
+use leasehold::{
+    Agent, Client, ClusterHandle,
+    diagnostics::Diagnostic,
+    select::{Either, select2},
+};
 use pyo3::prelude::*;
 
 use crate::{
@@ -117,13 +118,10 @@ impl Connection {
 
     /// The result of the future, or `None` after a close. The stop itself may wait for a block that waits for this future.
     pub(crate) async fn until_closed<T>(&self, future: impl Future<Output = T>) -> Option<T> {
-        let mut future = pin!(future);
-        let mut closed = pin!(self.0.closable.closed());
-        poll_fn(|context| match future.as_mut().poll(context) {
-            Poll::Ready(output) => Poll::Ready(Some(output)),
-            Poll::Pending => closed.as_mut().poll(context).map(|()| None),
-        })
-        .await
+        match select2(future, self.0.closable.closed()).await {
+            Either::First(output) => Some(output),
+            Either::Second(()) => None,
+        }
     }
 }
 

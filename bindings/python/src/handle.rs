@@ -1,12 +1,8 @@
 //! [`Handle`]: the calls of an agent or a client.
 
-use std::{
-    pin::pin,
-    sync::Arc,
-    task::{Context, Poll, Waker},
-    time::Duration,
-};
+use std::{pin::pin, sync::Arc, time::Duration};
 
+use futures_util::FutureExt as _;
 use leasehold::{
     Agent, ClusterHandle, Token,
     diagnostics::Diagnostic,
@@ -356,13 +352,7 @@ impl Handle {
     /// The same without waiting.
     fn stop_reason(&self) -> PyResult<Option<String>> {
         let connection = self.connection()?;
-        let poll = |agent: &Agent| match pin!(stop_reason(&connection, agent))
-            .poll(&mut Context::from_waker(Waker::noop()))
-        {
-            Poll::Ready(reason) => Some(reason),
-            Poll::Pending => None,
-        };
-        Ok(connection.agent().and_then(poll))
+        Ok(connection.agent().and_then(|agent| stop_reason(&connection, agent).now_or_never()))
     }
 
     fn has_quorum(&self) -> PyResult<bool> {

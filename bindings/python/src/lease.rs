@@ -4,14 +4,12 @@
 //! end of a block does the same while executor calls of the block still run: see [`Lease::end_block`].
 
 use std::{
-    future::poll_fn,
     mem,
     pin::pin,
     sync::{
         Arc, Mutex, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
-    task::Poll,
     time::Duration,
 };
 
@@ -21,6 +19,7 @@ use leasehold::{
     leases::{Name, TransferTo},
     loops::TermEnd,
     members::AgentName,
+    select::{Either, select2},
     shards::Shard,
 };
 use pyo3::prelude::*;
@@ -218,7 +217,7 @@ impl Shared {
     async fn wait_for<F: Future>(&self, event: impl Fn(Arc<leasehold::Lease>) -> F) {
         loop {
             let lease = self.lease();
-            self.until_stopped(event(lease.clone())).await;
+            select2(event(lease.clone()), self.stopped.wait()).await;
             let _transfer = self.transfer.lock().await;
             if Arc::ptr_eq(&lease, &self.lease()) {
                 return;
@@ -228,16 +227,6 @@ impl Shared {
 
     async fn ended(&self) {
         self.wait_for(|lease| async move { lease.lost().await }).await;
-    }
-
-    /// Waits for the future, or until the lease is stopped.
-    async fn until_stopped(&self, future: impl Future) {
-        let (mut future, mut stopped) = (pin!(future), pin!(self.stopped.wait()));
-        poll_fn(|context| match future.as_mut().poll(context) {
-            Poll::Ready(_) => Poll::Ready(()),
-            Poll::Pending => stopped.as_mut().poll(context).map(drop),
-        })
-        .await;
     }
 }
 
@@ -416,7 +405,7 @@ impl Lease {
         let shared = self.shared(py)?.clone();
         Call::start(py, async move {
             match &shared.shard {
-                Some(shard) => shared.until_stopped(shard.recalled()).await,
+                Some(shard) => drop(select2(shard.recalled(), shared.stopped.wait()).await),
                 None => shared.wait_for(|lease| async move { lease.recalled().await }).await,
             }
             Ok::<_, leasehold::Error>(())
@@ -435,14 +424,9 @@ impl Lease {
         let shared = self.shared(py)?.clone();
         Call::start(py, async move {
             let Some(tests) = &shared.waiter_tests else { return Ok::<_, leasehold::Error>(None) };
-            let next = {
-                let mut waiter = pin!(tests.next());
-                let mut ended = pin!(shared.ended());
-                poll_fn(|context| match ended.as_mut().poll(context) {
-                    Poll::Ready(()) => Poll::Ready(None),
-                    Poll::Pending => waiter.as_mut().poll(context),
-                })
-                .await
+            let next = match select2(shared.ended(), tests.next()).await {
+                Either::First(()) => None,
+                Either::Second(waiter) => waiter,
             };
             if next.is_none() {
                 tests.close().await;

@@ -4,13 +4,11 @@
 //! has to wait, and whether these leases are its own: a process can use the same name in two clusters.
 
 use std::{
-    future::{Future as _, poll_fn},
-    pin::pin,
+    convert::identity,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
-    task::Poll,
     time::Duration,
 };
 
@@ -19,6 +17,7 @@ use leasehold::{
     diagnostics::{Diagnose as _, Diagnostic},
     errors::AcquireError,
     leases::{HolderInfo, LeaseRequest},
+    select::race,
 };
 use pyo3::prelude::*;
 use tokio::sync::{Notify, OnceCell};
@@ -57,33 +56,25 @@ impl OwnLeases {
         wait: bool,
         timeout: Option<Duration>,
     ) -> Result<Lease, Failure> {
-        let mut too_late = pin!(end_of_lookup(timeout));
+        let too_late = end_of_lookup(timeout);
         let own_holder = OnceCell::new();
         let find_own_holder = || own_holder.get_or_init(|| self.find_and_warn(cluster));
         let result = if wait {
             let queued = Arc::new(Notify::new());
             let notify = queued.clone();
-            let mut acquire = pin!(request.on_wait(move |_| notify.notify_one()).acquire());
-            let mut warn = pin!(async {
+            let acquire = request.on_wait(move |_| notify.notify_one()).acquire();
+            let warn = async {
                 queued.notified().await;
                 find_own_holder().await;
-                std::future::pending::<()>().await;
-            });
-            poll_fn(|context| {
-                let _never_ready = warn.as_mut().poll(context);
-                acquire.as_mut().poll(context)
-            })
-            .await
+                std::future::pending().await
+            };
+            race(warn, identity).or(acquire, identity).await
         } else {
             request.try_acquire().await
         };
         let (name, failure, holder) = match &result {
             Err(error @ AcquireError::TimedOut { name, .. }) => {
-                let mut lookup = pin!(find_own_holder());
-                let holder = poll_fn(|context| match lookup.as_mut().poll(context) {
-                    Poll::Ready(holder) => Poll::Ready(holder.clone()),
-                    Poll::Pending => too_late.as_mut().poll(context).map(|()| None),
-                });
+                let holder = race(find_own_holder(), Option::clone).or(too_late, |()| None);
                 (name, error.diagnostic(), holder.await)
             }
             Err(AcquireError::Held { name, holder }) if self.contains(holder) => {

@@ -2,12 +2,13 @@
 
 #![expect(clippy::disallowed_methods, reason = "decides only when a warning is logged")]
 
-use std::{collections::BTreeMap, future::poll_fn, pin::pin, sync::Mutex, time::Duration};
+use std::{collections::BTreeMap, convert::identity, sync::Mutex, time::Duration};
 
 use leasehold::{
     ClusterHandle,
     diagnostics::{Diagnostic, find_other_total},
     leases::Mode,
+    select::race,
 };
 use tokio::time::{Instant, sleep};
 
@@ -36,19 +37,14 @@ impl PermitWaits {
         mode: Mode,
         acquire: impl Future<Output = T>,
     ) -> T {
-        let mut acquire = pin!(acquire);
-        let mut warn = pin!(async {
+        let warn = async {
             if matches!(mode, Mode::Permits { .. }) {
                 // The box keeps the tasks of all other acquires small.
                 Box::pin(self.warn_of_other_total(cluster, name, mode)).await;
             }
-            std::future::pending::<()>().await;
-        });
-        poll_fn(|context| {
-            let _never_ready = warn.as_mut().poll(context);
-            acquire.as_mut().poll(context)
-        })
-        .await
+            std::future::pending().await
+        };
+        race(warn, identity).or(acquire, identity).await
     }
 
     async fn warn_of_other_total(&self, cluster: &ClusterHandle, name: &str, mode: Mode) {

@@ -1,16 +1,10 @@
 //! Timers and background work, in one place. The library has its own clock and tasks so that a simulation can replay
 //! them; nothing replays the command line, so this module uses tokio's.
 
-use std::{
-    convert::Infallible,
-    future::{Pending, pending, poll_fn},
-    os::fd::AsFd,
-    pin::Pin,
-    task::{Context, Poll},
-    time::Duration,
-};
+use std::{convert::Infallible, os::fd::AsFd, time::Duration};
 
 use chrono::{DateTime, Utc};
+pub(crate) use leasehold::select::{Either, race, select2};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 /// How often [`reader_closed`] checks the stream.
@@ -63,60 +57,6 @@ pub(crate) async fn reader_closed(stream: impl AsFd) {
             return;
         }
         sleep(READER_CHECK_INTERVAL).await;
-    }
-}
-
-/// The output of the future that was ready first.
-pub(crate) enum Either<A, B> {
-    /// The first future's, also when both were ready.
-    First(A),
-    /// The second future's.
-    Second(B),
-}
-
-/// Waits for the first of two futures, and drops the other one.
-pub(crate) async fn select2<A: Future, B: Future>(a: A, b: B) -> Either<A::Output, B::Output> {
-    let (mut a, mut b) = (std::pin::pin!(a), std::pin::pin!(b));
-    poll_fn(|cx| match a.as_mut().poll(cx) {
-        Poll::Ready(output) => Poll::Ready(Either::First(output)),
-        Poll::Pending => b.as_mut().poll(cx).map(Either::Second),
-    })
-    .await
-}
-
-/// Starts a wait for the first of three or more futures. `outcome` names the output of this one, and [`Race::or`] adds the
-/// others. If several are ready, the one that was added first wins. The last one is dropped first.
-pub(crate) fn race<F: Future<Output = O>, O, T>(future: F, outcome: fn(O) -> T) -> Race<Pending<T>, F, O, T> {
-    Race { future: Box::pin(future), outcome, earlier: pending() }
-}
-
-/// The future of [`race`].
-#[must_use]
-pub(crate) struct Race<Earlier, F, O, T> {
-    future: Pin<Box<F>>,
-    outcome: fn(O) -> T,
-    earlier: Earlier,
-}
-
-impl<Earlier, F, O, T> Race<Earlier, F, O, T> {
-    /// Adds a future, which is polled only while all earlier ones are pending.
-    pub(crate) fn or<Next: Future>(
-        self,
-        future: Next,
-        outcome: fn(Next::Output) -> T,
-    ) -> Race<Self, Next, Next::Output, T> {
-        Race { future: Box::pin(future), outcome, earlier: self }
-    }
-}
-
-impl<Earlier: Future<Output = T> + Unpin, F: Future<Output = O>, O, T> Future for Race<Earlier, F, O, T> {
-    type Output = T;
-
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<T> {
-        if let Poll::Ready(outcome) = Pin::new(&mut self.earlier).poll(cx) {
-            return Poll::Ready(outcome);
-        }
-        self.future.as_mut().poll(cx).map(self.outcome)
     }
 }
 

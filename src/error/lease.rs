@@ -538,3 +538,18 @@ impl RevokeError {
         matches!(self, Self::Unknown { .. } | Self::Stopped { .. } | Self::Partial { .. })
     }
 }
+
+/// The beginning of a sentence about the leases on these names. `None` if there are none.
+pub fn leases_are(mut names: Vec<Name>) -> Option<String> {
+    const NAMES_MAX: usize = 10;
+
+    names.sort_unstable();
+    Some(match (names.as_slice(), names.split_at_checked(NAMES_MAX)) {
+        ([], _) => return None,
+        ([name], _) => format!("the lease on {name:?} is"),
+        (_, Some((listed, others @ [_, ..]))) => {
+            format!("the leases on {listed:?} and {} more are", others.len())
+        }
+        _ => format!("the leases on {names:?} are"),
+    })
+}

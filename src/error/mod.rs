@@ -37,6 +37,9 @@ pub(crate) use self::{
 /// For the command line and the Python package, which show errors to people. Not part of the public interface.
 #[doc(hidden)]
 pub mod diagnostics {
-    pub use super::permit_totals::{find_other_total, other_total};
+    pub use super::{
+        lease::leases_are,
+        permit_totals::{find_other_total, other_total},
+    };
     pub use crate::types::{Diagnose, Diagnostic, user};
 }

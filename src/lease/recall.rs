@@ -24,7 +24,7 @@ impl Lease {
     #[doc(hidden)]
     pub fn withdraw(&self, reason: LossReason) -> Duration {
         self.context.renewer.withdraw(&self.grant.id, reason);
-        self.state.held_until().since(self.state.clock().now())
+        self.state.time_to_expiry()
     }
 
     /// Asks the work under the lease to end. The lease stays valid. Only for the loops of this project.

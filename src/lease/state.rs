@@ -209,6 +209,11 @@ impl LeaseState {
         self.lock().expiry.held_until()
     }
 
+    /// The time until then.
+    pub(crate) fn time_to_expiry(&self) -> Duration {
+        self.held_until().since(self.clock.now())
+    }
+
     /// Ends the lease. Returns false if it had already ended; then the earlier reason stays.
     pub(crate) fn end(&self, reason: LossReason) -> bool {
         #[cfg(feature = "chaos")]
@@ -276,7 +281,7 @@ impl LeaseState {
 
     /// For how long no release may be sent: until the deadline, if [`guard`](Self::guard) has dropped work.
     pub(crate) fn time_until_release(&self) -> Duration {
-        if self.has_dropped_work() { self.held_until().since(self.clock.now()) } else { Duration::ZERO }
+        if self.has_dropped_work() { self.time_to_expiry() } else { Duration::ZERO }
     }
 
     pub(crate) fn has_dropped_work(&self) -> bool {

@@ -20,7 +20,8 @@ use std::{
     time::Duration,
 };
 
-use leasehold::errors::LossReason;
+use futures_util::future::join_all;
+use leasehold::{diagnostics::leases_are, errors::LossReason, leases::Name};
 use pyo3::prelude::*;
 use tokio::{sync::watch, task::JoinHandle};
 
@@ -38,8 +39,6 @@ pub(crate) const GRACE_PERIOD: Duration = Duration::from_hours(24);
 /// How long the caller of a close waits for blocks.
 const BLOCK_WAIT: Duration = Duration::from_secs(1);
 const LOOK_INTERVAL: Duration = Duration::from_millis(5);
-/// The most names in a warning.
-const LOGGED_NAMES_MAX: usize = 10;
 
 /// The ids of a thread or greenlet, and of a task in it.
 #[derive(Clone, Copy, FromPyObject)]
@@ -132,7 +131,7 @@ impl Closable {
         process.runtime.spawn(async move {
             #[expect(clippy::disallowed_methods, reason = "decides only how long a release is still sent")]
             if tokio::time::timeout(left, this.stop()).await.is_err() {
-                warn_of_expiry(&this.give_up(|lease| lease.block().is_none()));
+                warn_of_expiry(this.give_up(|lease| lease.block().is_none()));
             }
 
             // Until here, the garbage collector must leave these to the exit.
@@ -156,7 +155,7 @@ impl Closable {
         let names = self.give_up(|lease| lease.block().is_none());
         let this = self.clone();
         let stop = Process::current(py)?.runtime.spawn(async move {
-            warn_of_expiry(&names);
+            warn_of_expiry(names);
             let AgentOrClient::Agent(agent) = &this.inner else { return Ok(()) };
             agent.leave().await.map_err(|error| {
                 tracing::warn!(target: "leasehold", "the agent has not left the cluster, and goes on: {error}");
@@ -201,12 +200,12 @@ impl Closable {
     }
 
     /// Leaves the chosen leases to expire, so that the stop doesn't wait for them. Returns their names.
-    pub(crate) fn give_up(&self, is_chosen: impl Fn(&SharedLease) -> bool) -> Vec<String> {
+    pub(crate) fn give_up(&self, is_chosen: impl Fn(&SharedLease) -> bool) -> Vec<Name> {
         let mut names = Vec::new();
         for lease in self.leases() {
             if !lease.is_shard() && is_chosen(&lease) {
                 lease.leave_to_expire();
-                names.push(lease.lease().name().to_string());
+                names.push(lease.lease().name().clone());
             }
         }
         names
@@ -222,15 +221,8 @@ impl Closable {
     }
 }
 
-fn warn_of_expiry(names: &[String]) {
-    let subject = match (names, names.split_at_checked(LOGGED_NAMES_MAX)) {
-        ([], _) => return,
-        ([name], _) => format!("the lease on {name:?} is"),
-        (_, Some((listed, others @ [_, ..]))) => {
-            format!("the leases on {listed:?} and {} more are", others.len())
-        }
-        _ => format!("the leases on {names:?} are"),
-    };
+fn warn_of_expiry(names: Vec<Name>) {
+    let Some(subject) = leases_are(names) else { return };
     tracing::warn!(
         target: "leasehold",
         "{subject} left to expire, because no release has come after the close, so the next holder waits for up to a ttl; end \
@@ -273,7 +265,7 @@ pub(crate) fn finish_stops(py: Python<'_>, is_exit: bool) -> PyResult<Call> {
         let is_agent = matches!(closable.inner, AgentOrClient::Agent(_));
         if closable.is_closing() && closable.waits_for_program() && (is_exit || is_agent) {
             stops.push(process.runtime.spawn(async move {
-                warn_of_expiry(&closable.give_up(|lease| is_exit || lease.block().is_none()));
+                warn_of_expiry(closable.give_up(|lease| is_exit || lease.block().is_none()));
                 if !closable.waits_for_program() {
                     closable.stop().await;
                 }
@@ -285,10 +277,8 @@ pub(crate) fn finish_stops(py: Python<'_>, is_exit: bool) -> PyResult<Call> {
 
 fn join<T: Send + 'static>(py: Python<'_>, tasks: Vec<JoinHandle<T>>) -> PyResult<Call> {
     Call::start_to_finish(py, async move {
-        for task in tasks {
-            // A panic has printed its message, and the others must still be awaited.
-            let _ = task.await;
-        }
+        // A panic has printed its message.
+        join_all(tasks).await;
         Ok::<_, Failure>(())
     })
 }

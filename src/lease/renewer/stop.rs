@@ -23,6 +23,7 @@ use futures_util::{FutureExt as _, StreamExt as _, future::join, stream::Futures
 
 use super::{RenewalEntry, Renewer, RenewerState, Subject};
 use crate::{
+    error::diagnostics::leases_are,
     expiry::holder::LossReason,
     lease::{LeaseState, RELEASE_WAIT, pending_releases::PendingReleases},
     rpc::Call,
@@ -33,15 +34,8 @@ use crate::{
 
 /// How often a stop looks whether the leases are released.
 const LOOK_INTERVAL: Duration = Duration::from_millis(10);
-/// The most names in the warning of a stop.
-const LOGGED_NAMES_MAX: usize = 10;
 
 impl Renewer {
-    /// How long the cluster keeps a lease that is not released.
-    fn time_to_expiry(&self, lease: &LeaseState) -> Duration {
-        lease.held_until().since(self.clock.now())
-    }
-
     /// Forgets a lease that its owner has dropped without a release.
     pub(in crate::lease) fn forget_unreleased(&self, id: &LeaseId) {
         // Locked until the end, so that no sweep frees its place in the will in between.
@@ -161,7 +155,7 @@ impl Renewer {
         }
         held.retain(|id| {
             let lease = state.entries.get(id).and_then(RenewalEntry::lease);
-            !id.is_guard() && lease.is_some_and(|(_, lease)| !self.time_to_expiry(&lease).is_zero())
+            !id.is_guard() && lease.is_some_and(|(_, lease)| !lease.time_to_expiry().is_zero())
         });
 
         self.wake.notify_one();
@@ -190,21 +184,11 @@ impl Renewer {
         let state = self.lock();
         for (name, lease) in ids.iter().filter_map(|id| state.entries.get(id)?.lease()) {
             names.push(name.clone());
-            left = left.max(self.time_to_expiry(&lease));
+            left = left.max(lease.time_to_expiry());
         }
         drop(state);
 
-        let count = names.len();
-        names.sort_unstable();
-        names.truncate(LOGGED_NAMES_MAX);
-        let subject = match names.as_slice() {
-            [] => return,
-            [name] => format!("the lease on {name:?} is"),
-            _ if count > LOGGED_NAMES_MAX => {
-                format!("the leases on {names:?} and {} more are", count - LOGGED_NAMES_MAX)
-            }
-            _ => format!("the leases on {names:?} are"),
-        };
+        let Some(subject) = leases_are(names) else { return };
         tracing::warn!(
             "{subject} left to expire, because no release has come within {RELEASE_WAIT:?} of the stop, so the next holder waits for \
              up to {left:.1?}; end the work under each lease and release it, before you stop its agent or client"

@@ -184,8 +184,7 @@ async fn wait_for_owner(guard: &GuardState, is_kept: bool) -> bool {
     }
 
     // After its expiry the lease may be another writer's. Timers stand still during a suspend, so the clock decides.
-    let state = guard.lease_state();
-    let left = || state.held_until().since(state.clock().now());
+    let left = || guard.lease_state().time_to_expiry();
     runtime::timeout(left(), guard.dropped.cancelled()).await.is_ok() && !left().is_zero()
 }
 

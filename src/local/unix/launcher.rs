@@ -69,8 +69,7 @@ impl Launcher {
                         directory.agent_error(format!("can't start {}: {error}", user(program.display())))
                     })?;
                     self.exit = Some(reap(child));
-                } else if let Some(mut server) = Server::start(&directory).await? {
-                    server.publish(&directory)?;
+                } else if let Some(server) = Server::start(&directory).await? {
                     self.hosted = Some(server);
                     continue;
                 }

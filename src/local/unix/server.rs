@@ -33,7 +33,6 @@ const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// See the module's documentation.
 pub(super) struct Server {
     agent: Agent,
-    endpoint: Endpoint,
     reserve: Reserve,
     refresher: Refresher,
     _claim: Claim,
@@ -41,7 +40,7 @@ pub(super) struct Server {
 }
 
 impl Server {
-    /// Starts the agent. `None` if another process runs it. No client finds it before [`publish`](Self::publish).
+    /// Starts the agent, and tells the clients its port. `None` if another process runs it.
     pub(super) async fn start(directory: &Directory) -> Result<Option<Self>, LocalError> {
         let fault = |error| directory.fault(error);
         let lock = directory.server_lock().map_err(fault)?;
@@ -50,7 +49,7 @@ impl Server {
         }
         // The server of a deleted directory would write its files into this one.
         let Some(claim) = directory.claims().claim_server().map_err(fault)? else { return Ok(None) };
-        let reserve = Reserve::release(directory.path());
+        let mut reserve = Reserve::release(directory.path());
         let secret = match directory.endpoint() {
             Some(last) => {
                 directory.publish(&Endpoint { port: 0, ..last.clone() }).map_err(fault)?;
@@ -98,13 +97,9 @@ impl Server {
         let port = agent.listen_address().ok_or_else(|| directory.agent_error("it has no port"))?.port();
         let endpoint = Endpoint { port, cluster: agent.status().cluster, secret, network: own_network() };
         let refresher = Refresher::start(directory, &agent);
-        Ok(Some(Self { agent, endpoint, reserve, refresher, _claim: claim, _lock: lock }))
-    }
-
-    pub(super) fn publish(&mut self, directory: &Directory) -> Result<(), LocalError> {
-        directory.publish(&self.endpoint).map_err(|error| directory.fault(error))?;
-        self.reserve.restore();
-        Ok(())
+        directory.publish(&endpoint).map_err(fault)?;
+        reserve.restore();
+        Ok(Some(Self { agent, reserve, refresher, _claim: claim, _lock: lock }))
     }
 
     pub(super) fn agent(&self) -> &Agent {
@@ -164,7 +159,6 @@ pub(in crate::local) async fn serve(path: PathBuf) -> Result<(), LocalError> {
     let directory = Directory::prepare(Some(path)).await?;
     let users = directory.open().map_err(|error| directory.fault(error))?;
     let Some(mut server) = Server::start(&directory).await? else { return Ok(()) };
-    server.publish(&directory)?;
     let agent = server.agent.clone();
     let end = runtime::select2(agent.stopped(), server.wait_until_idle(&directory, &users)).await;
     server.stop().await;

@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     fmt,
     ops::Deref,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -283,12 +283,8 @@ impl RaftLease {
         &self.participant.0
     }
 
-    fn granted(&self) -> MutexGuard<'_, BTreeMap<LeaseId, Arc<Lease>>> {
-        self.granted.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn granted_here(&self, id: LeaseId) -> Option<Arc<Lease>> {
-        self.granted().get(&id).cloned()
+        lock(&self.granted).get(&id).cloned()
     }
 }
 
@@ -297,7 +293,7 @@ impl WriteLeaseProvider for RaftLease {
     async fn acquire(&self) -> Result<LeaseGuard> {
         let lease = self.request().for_guard().try_acquire().await?;
         let guard = LeaseGuard { lease_id: lease.id().reveal(), expires_at: lease.expires_at() };
-        let mut granted = self.granted();
+        let mut granted = lock(&self.granted);
         // Removes the guards that expired without a release.
         granted.retain(|_, lease| lease.check().is_ok());
         granted.insert(lease.id(), Arc::new(lease));
@@ -323,7 +319,7 @@ impl WriteLeaseProvider for RaftLease {
 
     async fn release(&self, guard: LeaseGuard) -> Result<()> {
         let id = guard.id()?;
-        let granted = self.granted().remove(&id);
+        let granted = lock(&self.granted).remove(&id);
         if let Some(lease) = granted {
             return lease.release_boxed().await.map(drop).map_err(Error::from);
         }

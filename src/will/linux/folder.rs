@@ -15,13 +15,9 @@ use std::{
 };
 
 use nix::libc::{O_NOFOLLOW, O_NONBLOCK};
-use rustix::{
-    fs::{FlockOperation, flock},
-    io::Errno,
-};
 
 use crate::{
-    runtime::{self, paths::path_from_variable},
+    runtime::{self, file_system::is_granted, paths::path_from_variable},
     storage,
     types::ClusterId,
     will::{
@@ -228,11 +224,7 @@ pub(super) fn open(path: &Path, may_write: bool) -> io::Result<File> {
 
 /// Whether another open file has the exclusive lock. Executors take shared ones, so they don't hinder each other.
 pub(super) fn is_locked(file: &File) -> io::Result<bool> {
-    match flock(file, FlockOperation::NonBlockingLockShared) {
-        Ok(()) => Ok(false),
-        Err(Errno::WOULDBLOCK) => Ok(true),
-        Err(error) => Err(error.into()),
-    }
+    Ok(!is_granted(file.try_lock_shared())?)
 }
 
 fn read(file: &File, boot: u128) -> io::Result<Option<Contents>> {

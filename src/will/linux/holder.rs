@@ -11,7 +11,6 @@ use std::{
 };
 
 use memmap2::{MmapOptions, MmapRaw};
-use rustix::fs::{FlockOperation, flock};
 use tokio::sync::Mutex as AsyncMutex;
 
 use super::folder::{self, EXTENSION, Folder, NEW_EXTENSION};
@@ -172,7 +171,7 @@ impl WillFile {
     /// Locks the file for as long as the mapping exists, and opens it again.
     fn lock(first: File, path: &Path) -> io::Result<(Self, MmapRaw)> {
         let id = folder::file_id(&first.metadata()?, folder::boot_id()?);
-        flock(&first, FlockOperation::NonBlockingLockExclusive)?;
+        first.try_lock()?;
         let mapping = MmapOptions::new().len(1).map_raw_read_only(&first)?;
         drop(first);
 

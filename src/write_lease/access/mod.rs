@@ -64,7 +64,7 @@ mod waiting;
 
 use std::{
     fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -83,7 +83,7 @@ use crate::{
     runtime::{
         BoxFuture, HostSettings, KillTimer, Spawner,
         clock::{self, Clock, SystemClock},
-        watch,
+        lock, watch,
     },
     types::{Drift, Token, limits::TTL_MAX},
     write_lease::{
@@ -454,11 +454,6 @@ impl fmt::Debug for Access {
             Some(lease) => write!(f, "Access::ReadWrite({lease:?})"),
         }
     }
-}
-
-/// No call leaves the writer half changed, so it is valid even after a panic.
-fn lock(writer: &Mutex<Writer>) -> MutexGuard<'_, Writer> {
-    writer.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Releases a lease that the program never gets, in the background.

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from . import _greenlets
-from ._owners import Owner, is_running
+from ._owners import Owner
 
 if TYPE_CHECKING:
     from ._lease import Lease
@@ -66,7 +66,10 @@ def _has_ended(owner: Owner, running: Callable[[], set[threading.Thread]]) -> bo
     if owner.task is not None and ((task := owner.task()) is None or task.done()):
         return True
     thread = owner.thread()
-    return thread is None or (thread is not threading.main_thread() and not is_running(thread, running()))
+    if thread is threading.main_thread():
+        return False
+    # gevent replaces the class `Thread`, so only an attribute tells a greenlet from a thread.
+    return thread is None or (thread.dead if hasattr(thread, "dead") else thread not in running())
 
 
 def _warn(names: list[str]) -> None:

@@ -31,12 +31,6 @@ def current_thread() -> Any:
     return threading.current_thread() if greenlet is None else greenlet
 
 
-def is_running(thread: Any, threads: set[threading.Thread]) -> bool:
-    """Whether a result of `current_thread` has not ended. `threads` are those of `threading.enumerate`."""
-    # gevent replaces the class `Thread`, so the main thread is no instance of it.
-    return not thread.dead if hasattr(thread, "dead") else thread in threads
-
-
 class Mode(NamedTuple):
     """How a lease shares its name."""
 

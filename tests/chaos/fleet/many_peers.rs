@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::join_all;
 use leasehold::{chaos::NemesisOp, members::MemberRole};
 
 use super::{
@@ -24,7 +25,7 @@ use crate::{
 const AFTERMATH: Duration = Duration::from_secs(2);
 /// A rolling restart replaces the agents in this many groups.
 const WAVES: usize = 5;
-/// How long each group is down. The bounds are for each second, so they hold only for a given pace of restarts.
+/// How long each agent is down. The bounds are for each second, so they hold only for a given pace of restarts.
 const DOWNTIME: Duration = Duration::from_millis(700);
 const VOTERS: usize = 5;
 
@@ -90,10 +91,13 @@ impl Crowd {
 
     async fn restart_in_waves(&self) {
         for wave in 0..WAVES {
-            let agents: Vec<usize> = (wave..self.size).step_by(WAVES).collect();
-            self.stop(&agents).await;
-            self.sim.sleep(DOWNTIME).await;
-            agents.iter().for_each(|agent| self.start(*agent));
+            // A leader stops a second later than the others. They must not be down for that much longer.
+            let restart = async |agent: usize| {
+                self.stop(&[agent]).await;
+                self.sim.sleep(DOWNTIME).await;
+                self.start(agent);
+            };
+            join_all((wave..self.size).step_by(WAVES).map(restart)).await;
             self.all_hold().await;
         }
     }

@@ -110,10 +110,15 @@ impl StartHandle {
         let Some(bootstrapper) = self.bootstrapper.upgrade() else {
             return Err(RequestError::Unavailable("the agent is not running".into()));
         };
+
+        // A founder without a vote hears no leader until the wait of the new cluster is over, so the word of others counts, too.
+        let stance = self.live.belonging.stance();
         match bootstrapper.cluster() {
-            Some(cluster) if self.live.belonging.stance().may_forget => Err(RequestError::Unavailable(
-                format!("the agent belongs to cluster {cluster}, and hears no leader").into(),
-            )),
+            Some(cluster) if stance.may_forget && !stance.has_met_led_member => {
+                Err(RequestError::Unavailable(
+                    format!("the agent belongs to cluster {cluster}, and hears no leader").into(),
+                ))
+            }
             Some(cluster) => Ok(InitReply::Exists(cluster)),
             None => {
                 drop(bootstrapper);

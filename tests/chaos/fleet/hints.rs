@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use futures_util::future::join_all;
 use leasehold::{
     Lease,
     chaos::NemesisOp,
@@ -76,6 +77,25 @@ fn peers_form_no_cluster_by_themselves_and_init_finds_one_that_the_hints_show_la
             "{second:?}"
         );
     });
+}
+
+#[test]
+fn init_at_more_peers_than_vote_ends_before_the_wait_of_the_new_cluster() {
+    for storage in [Storage::Disks, Storage::Memory] {
+        tell(storage, async |fleet| {
+            (0..7).for_each(|agent| fleet.configure(agent, |builder| builder.ttl_max(60 * S)));
+            fleet.start(0..7);
+            fleet.sleep(7 * S).await;
+
+            let calls = join_all((0..7).map(|agent| init(fleet, agent)));
+            let results = fleet.within(10 * S, "all calls of init end", calls).await;
+            let existing = results.iter().filter(|it| matches!(it, Err(InitError::AlreadyFormed { .. })));
+            assert_eq!((results.iter().flatten().count(), existing.count()), (1, 6), "{results:?}");
+            for wait in (0..7).map(|agent| fleet.handle(agent).unwrap().waiting_for().unwrap()) {
+                assert!(!wait.contains("init"), "{wait}");
+            }
+        });
+    }
 }
 
 #[test]

@@ -113,6 +113,8 @@ pub(crate) struct Stance {
     pub(crate) stored_token: Option<Token>,
     /// Whether it may forget its cluster, because it hears no leader, and has nothing of it that must survive.
     pub(crate) may_forget: bool,
+    /// Whether its last round has met another member of its cluster that hears a leader.
+    pub(crate) has_met_led_member: bool,
     /// See [`Standing::is_forming`](crate::rpc::Standing::is_forming).
     pub(crate) is_forming: bool,
     /// Whether it is a voter, in its data directory or in the last round. It stays one although its settings say

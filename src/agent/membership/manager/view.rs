@@ -43,8 +43,10 @@ pub(super) struct Observation {
 /// How the log of a member grows.
 pub(super) struct LogProgress {
     index: u64,
-    /// When the member last had all entries or was silent, or when its log last grew.
+    /// When the member had all entries, or when its log last grew.
     pub(super) since: Moment,
+    /// The same, or when the member was last silent, if that is later.
+    answers_since: Moment,
     is_reported: bool,
 }
 
@@ -52,14 +54,17 @@ impl Observation {
     /// Notes the log index of a member, and returns since when its log has not grown although it answers, and entries are missing.
     fn note_progress(&mut self, node: NodeId, index: u64, last_index: u64, is_silent: bool) -> Moment {
         let now = self.last_update;
-        let progress =
-            self.progress.entry(node).or_insert(LogProgress { index, since: now, is_reported: false });
+        let grown = || LogProgress { index, since: now, answers_since: now, is_reported: false };
+        let progress = self.progress.entry(node).or_insert_with(grown);
+        if index != progress.index || index >= last_index {
+            *progress = grown();
+        }
 
         // An outage doesn't count, because a member that returns answers a heartbeat before it gets entries.
-        if index != progress.index || index >= last_index || is_silent {
-            *progress = LogProgress { index, since: now, is_reported: false };
+        if is_silent {
+            progress.answers_since = now;
         }
-        progress.since
+        progress.answers_since
     }
 }
 
@@ -352,5 +357,6 @@ mod tests {
                 "{now}"
             );
         }
+        assert_eq!(observation.progress[&NodeId::from_bits(1)].since, at(9), "the report counts an outage");
     }
 }

@@ -106,8 +106,8 @@ impl MemberState {
         let cluster =
             OwnCluster { id: self.cluster, last_token: node.last_token.or(context.stance.stored_token) };
         note_role(context, view, &node);
-        context.stance.has_met_led_member =
-            view.members_of(self.cluster).any(|(_, agent)| agent.cluster.is_some_and(|it| it.has_leader));
+        context.stance.has_met_led_member = !self.has_heard_leader
+            && view.members_of(self.cluster).any(|(_, agent)| agent.cluster.is_some_and(|it| it.has_leader));
         if let Some(error) = succession::refuse_trial(view, cluster) {
             return context.fail(error);
         }

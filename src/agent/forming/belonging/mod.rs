@@ -113,7 +113,7 @@ pub(crate) struct Stance {
     pub(crate) stored_token: Option<Token>,
     /// Whether it may forget its cluster, because it hears no leader, and has nothing of it that must survive.
     pub(crate) may_forget: bool,
-    /// Whether its last round has met another member of its cluster that hears a leader.
+    /// Whether it has never heard a leader, and its last round has met a member of its cluster that hears one.
     pub(crate) has_met_led_member: bool,
     /// See [`Standing::is_forming`](crate::rpc::Standing::is_forming).
     pub(crate) is_forming: bool,

@@ -21,7 +21,8 @@ impl AgentBuilder {
     /// `LEASEHOLD_EXPECT` and `LEASEHOLD_DATA_DIR`. The name is `LEASEHOLD_AGENT_NAME`, and the secret `LEASEHOLD_SECRET`.
     /// The module `environment` lists all of them. An empty variable counts as
     /// not set, and an [unknown](crate::environment::unknown_variables) one gets a warning in the log. A path that exists
-    /// is used as it is written. In any other, a leading `~` and each `$NAME` or `${NAME}` are expanded.
+    /// is used as it is written. In any other, a leading `~` and each `$NAME` or `${NAME}` are expanded, except in
+    /// `LEASEHOLD_LOCAL_DIR` and `LEASEHOLD_WILL_DIR`.
     ///
     /// The variables for HTTP, `LEASEHOLD_LOG_FORMAT` and `LEASEHOLD_CONFIG` have no effect here, and get a warning.
     ///

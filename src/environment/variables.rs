@@ -9,7 +9,7 @@ use super::{
 use crate::{
     agent::AgentBuilder,
     config::{ConfigError, ConfigFault},
-    runtime::paths::path_from_variable,
+    runtime::paths::{path_from_text, path_from_variable},
     types::{Diagnostic, text},
 };
 
@@ -106,7 +106,9 @@ impl Variables {
     pub(super) fn path(&mut self, name: &str) -> Option<PathBuf> {
         // The error for a path would show a secret that was put there by mistake.
         self.text(name)?;
-        path_from_variable(&format!("{PREFIX}{name}")).map_err(|error| self.refuse(name, error)).ok()?
+        path_from_text(std::env::var_os(format!("{PREFIX}{name}"))?.into())
+            .map_err(|error| self.refuse(name, error))
+            .ok()?
     }
 
     /// Refuses `name` if `other` is set, too.
@@ -129,8 +131,9 @@ impl Variables {
     /// Returns the builder if no variable was refused, and logs the unknown ones.
     pub(super) fn finish<T>(mut self, builder: T) -> Result<T, ConfigError> {
         // These are read when they are needed, which may be much later.
-        self.path("LOCAL_DIR");
-        self.path("WILL_DIR");
+        for name in ["LOCAL_DIR", "WILL_DIR"] {
+            self.parse(name, |_| path_from_variable(&format!("{PREFIX}{name}")));
+        }
 
         for warning in super::unknown_variables() {
             tracing::warn!("{warning}");

@@ -44,19 +44,25 @@ impl StatePath {
 #[cfg(feature = "tls")]
 pub(crate) const PRIVATE_DIRECTORY_VARIABLE: &str = "LEASEHOLD_LOCAL_DIR";
 
-/// The path in a variable, without the white space around it. An empty variable counts as not set.
+/// The folder in a variable through which processes find each other. It isn't expanded, because their environments differ.
+/// An empty variable counts as not set.
 pub(crate) fn path_from_variable(variable: &str) -> Result<Option<PathBuf>, String> {
-    path_from_text(env::var_os(variable).unwrap_or_default().into())
+    let Some(path) = trim(env::var_os(variable).unwrap_or_default().into()) else { return Ok(None) };
+    check_missing_parts(&path, &path)?;
+    Ok(Some(path))
 }
 
-/// The same for a path from any other setting.
+/// The path that the text of any other setting means. `None` if it is empty.
 pub fn path_from_text(written: PathBuf) -> Result<Option<PathBuf>, String> {
-    let path = match written.to_str().map(str::trim) {
-        Some("") => return Ok(None),
-        Some(trimmed) if !may_exist(&written) => PathBuf::from(trimmed),
-        _ => written,
-    };
-    expand_path(path).map(Some)
+    trim(written).map(expand_path).transpose()
+}
+
+fn trim(written: PathBuf) -> Option<PathBuf> {
+    match written.to_str().map(str::trim) {
+        Some("") => None,
+        Some(trimmed) if !may_exist(&written) => Some(trimmed.into()),
+        _ => Some(written),
+    }
 }
 
 /// Expands `~` at the start of a path, and each `$NAME` or `${NAME}`.
@@ -66,7 +72,7 @@ pub fn expand_path(path: PathBuf) -> Result<PathBuf, String> {
         return Err("it is empty; give a path".to_owned());
     }
 
-    // Below `~` or `$NAME`, too, a folder that exists with a `$` in its name is that folder.
+    // Below `~` or `$NAME`, too, a whole path that exists with a `$` in it stays as it is.
     let (start, rest) = text.split_at(text.find('/').unwrap_or(text.len()));
     let with_start_expanded = PathBuf::from(expand(start)? + rest);
     if may_exist(&with_start_expanded) {
@@ -74,7 +80,7 @@ pub fn expand_path(path: PathBuf) -> Result<PathBuf, String> {
     }
 
     let expanded = PathBuf::from(expand(text)?);
-    check_missing_parts(&expanded)?;
+    check_missing_parts(&expanded, &path)?;
     Ok(expanded)
 }
 
@@ -99,7 +105,8 @@ pub fn may_exist(path: &Path) -> bool {
 }
 
 /// Refuses the names that nobody wants for a new file or folder. The path was meant to lead elsewhere, perhaps to existing data.
-fn check_missing_parts(path: &Path) -> Result<(), String> {
+/// The error quotes it as it was `written`, because a variable in it may have a secret.
+fn check_missing_parts(path: &Path, written: &Path) -> Result<(), String> {
     let is_space = |c: char| c.is_whitespace() || c == '\u{feff}';
     let missing = path.ancestors().take_while(|part| !may_exist(part)).filter_map(Path::file_name);
 
@@ -119,7 +126,7 @@ fn check_missing_parts(path: &Path) -> Result<(), String> {
         } else {
             continue;
         };
-        return Err(format!("{path:?} doesn't exist, and {mistake}"));
+        return Err(format!("{written:?} doesn't exist, and {mistake}"));
     }
     Ok(())
 }

@@ -124,7 +124,7 @@ fn every_wrong_variable_is_named_and_no_secret_is_quoted() {
     let secret = Secret::generate().reveal();
     let variables = [
         ("ALLOW_CLIENT", " , "),
-        ("DATA_DIR", "~/data"),
+        ("DATA_DIR", "~root/data"),
         ("DISCOVER", &*secret),
         ("EXPECT", "three"),
         ("LEAVE_ON_STOP", "perhaps"),

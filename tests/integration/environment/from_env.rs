@@ -63,12 +63,20 @@ async fn new_path_that_cant_be_expanded_is_refused() {
     let cases: [Variables<'_>; 4] = [
         &[("DISCOVER", "127.0.0.1:1"), ("DATA_DIR", "/dev/shm/${UNSET}/data")],
         &[("DISCOVER", "127.0.0.1:1"), ("DATA_DIR", "~root/data")],
-        &[("CONNECT", "127.0.0.1:1"), ("WILL_DIR", "/dev/shm/wills-$UNSET")],
-        &[("LOCAL", "true"), ("LOCAL_DIR", "/dev/shm/$UNSET")],
+        &[("CONNECT", "127.0.0.1:1"), ("WILL_DIR", "/dev/shm/wills-$LEASEHOLD_CONNECT")],
+        &[("LOCAL", "true"), ("LOCAL_DIR", "/dev/shm/$LEASEHOLD_LOCAL")],
     ];
     let Some(case) = run_with(&cases) else { return };
     let error = leasehold::from_env().await.unwrap_err().to_string();
     assert!(error.contains(cases[case][1].0) && error.contains("write the whole path"), "{error}");
+}
+
+#[tokio::test]
+async fn error_for_a_path_quotes_no_variable_in_it() {
+    let variables = [("CONNECT", "127.0.0.1:1"), ("SECRET_FILE", "$LEASEHOLD_NAME"), ("NAME", "hidden\n")];
+    let Some(_) = run_with(&[&variables]) else { return };
+    let error = leasehold::from_env().await.unwrap_err().to_string();
+    assert!(error.contains("line end") && !error.contains("hidden"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

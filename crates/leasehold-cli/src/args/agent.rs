@@ -321,18 +321,15 @@ impl AgentArgs {
     pub(crate) fn builder(&self) -> Result<AgentBuilder, CliError> {
         let mut builder = AgentBuilder::default();
         for name in values::setting_names() {
-            let text = match name {
-                // They are a part of the permissions, which a reload replaces as a whole.
-                "allow_members" | "allow_clients" | "allow_readers" => None,
-                // The field has the path with its `~` and its variables expanded.
-                "data_dir" => self.data_dir.as_ref().map(|path| path.as_os_str()),
-                _ => self.origins.text_of(name),
-            };
-            let Some(text) = text else { continue };
+            // These are a part of the permissions, which a reload replaces as a whole. The path is expanded already.
+            if matches!(name, "allow_members" | "allow_clients" | "allow_readers" | "data_dir") {
+                continue;
+            }
+            let Some(text) = self.origins.text_of(name) else { continue };
             builder = values::set(builder, name, text)
                 .map_err(|why| CliError::usage(format!("the setting `{name}` can't be used")).because(why))?;
         }
-        Ok(builder)
+        Ok(self.data_dir.iter().fold(builder, |builder, path| builder.data_dir(path)))
     }
 }
 

@@ -35,6 +35,12 @@ pub(super) async fn run(
     let found = driver.run(Data::None, Event::Recovered { is_member }).await;
     startup.init_requests.clear();
     found?;
+
+    // A registration can take seconds. Meanwhile the agent must not go on advising `init`.
+    if !is_member {
+        startup.progress.note("joining the cluster".to_owned());
+    }
+
     let id = bootstrapper.cluster().ok_or(StartError::Stopped)?;
     let plan = bootstrapper.plan();
     // If there was an earlier cluster, it lost its majority before the founders promised this plan.

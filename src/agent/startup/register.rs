@@ -74,11 +74,6 @@ async fn become_member(
     found: &FoundCluster,
 ) -> Result<(), StartFailure> {
     let (Startup { progress, .. }, registration) = (startup, node.registration());
-
-    // Its first requests take seconds during the wait of the new cluster. Meanwhile it must not go on advising `init`.
-    if found.plan.is_some() && !registration.is_founder() {
-        progress.note("joining the cluster that it has helped to form".to_owned());
-    }
     match registration.register(progress).await {
         Ok(()) => {}
         Err(RegistrationError::Superseded) => return node.driver().run(Data::None, Event::Superseded).await,

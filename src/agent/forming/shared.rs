@@ -29,6 +29,10 @@ impl SharedBelonging {
         self.lock().handle_silence(host);
     }
 
+    pub(crate) fn set_put_off(&self, is_put_off: bool) {
+        self.lock().set_put_off(is_put_off);
+    }
+
     pub(crate) fn allows_rollout(&self) -> bool {
         self.lock().allows_rollout()
     }

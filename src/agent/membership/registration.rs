@@ -324,6 +324,7 @@ impl Registration {
 
             pass.is_bootstrap_wait |=
                 matches!(&answer, Ok(Err(error)) if error.cause() == Cause::OlderLeases);
+            self.live.belonging.set_put_off(pass.is_bootstrap_wait);
 
             // Any other member would get the same answer from the leader, and would first call the whole fleet back.
             if pass.is_bootstrap_wait && registrars.is_large_fleet() {

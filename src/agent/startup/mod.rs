@@ -111,14 +111,12 @@ impl StartHandle {
             return Err(RequestError::Unavailable("the agent is not running".into()));
         };
 
-        // A founder without a vote hears no leader until the wait of the new cluster is over, so the word of others counts, too.
+        // An agent without a vote gets no heartbeat during the wait of a new cluster. But only a leader can tell it to wait.
         let stance = self.live.belonging.stance();
         match bootstrapper.cluster() {
-            Some(cluster) if stance.may_forget && !stance.has_met_led_member => {
-                Err(RequestError::Unavailable(
-                    format!("the agent belongs to cluster {cluster}, and hears no leader").into(),
-                ))
-            }
+            Some(cluster) if stance.may_forget && !stance.is_put_off => Err(RequestError::Unavailable(
+                format!("the agent belongs to cluster {cluster}, and hears no leader").into(),
+            )),
             Some(cluster) => Ok(InitReply::Exists(cluster)),
             None => {
                 drop(bootstrapper);

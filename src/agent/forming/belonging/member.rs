@@ -106,8 +106,6 @@ impl MemberState {
         let cluster =
             OwnCluster { id: self.cluster, last_token: node.last_token.or(context.stance.stored_token) };
         note_role(context, view, &node);
-        context.stance.has_met_led_member = !self.has_heard_leader
-            && view.members_of(self.cluster).any(|(_, agent)| agent.cluster.is_some_and(|it| it.has_leader));
         if let Some(error) = succession::refuse_trial(view, cluster) {
             return context.fail(error);
         }
@@ -198,6 +196,7 @@ impl MemberState {
         if contact.last_message != self.last_message || contact.leads_quorum {
             self.last_message = contact.last_message;
             self.has_heard_leader = true;
+            context.stance.is_put_off = false;
             self.next_roll_call = Duration::ZERO;
             self.without_members = Streak::default();
             let age = if contact.leads_quorum { Duration::ZERO } else { contact.age };

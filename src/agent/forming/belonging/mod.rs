@@ -113,8 +113,8 @@ pub(crate) struct Stance {
     pub(crate) stored_token: Option<Token>,
     /// Whether it may forget its cluster, because it hears no leader, and has nothing of it that must survive.
     pub(crate) may_forget: bool,
-    /// Whether it has never heard a leader, and its last round has met a member of its cluster that hears one.
-    pub(crate) has_met_led_member: bool,
+    /// Whether the leader has just put off its registration, because the cluster is too new.
+    pub(crate) is_put_off: bool,
     /// See [`Standing::is_forming`](crate::rpc::Standing::is_forming).
     pub(crate) is_forming: bool,
     /// Whether it is a voter, in its data directory or in the last round. It stays one although its settings say
@@ -386,6 +386,11 @@ impl Belonging {
     /// A call outside of a round has got no answer.
     pub(crate) fn handle_silence(&mut self, host: &str) {
         self.context.sampler.set_silent(host, true);
+    }
+
+    /// See [`Stance::is_put_off`].
+    pub(crate) fn set_put_off(&mut self, is_put_off: bool) {
+        self.context.stance.is_put_off = is_put_off;
     }
 
     /// A member of any cluster has made any call.

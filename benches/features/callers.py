@@ -200,6 +200,11 @@ class Python(Caller):
             locks = map(self.lock, requests[first : first + ACQUIRES_AT_ONCE])
             self.held += await asyncio.gather(*(lock.aacquire() for lock in locks))
 
+    async def release_in_tasks(self) -> None:
+        """Python's close releases nothing."""
+        for first in range(0, len(self.held), ACQUIRES_AT_ONCE):
+            await asyncio.gather(*(lease.arelease() for lease in self.held[first : first + ACQUIRES_AT_ONCE]))
+
 
 class Threads(Python):
     title = "threads"
@@ -313,6 +318,8 @@ class Threads(Python):
             yield partial(timed, transaction)
 
     def close(self) -> None:
+        if self.held:
+            asyncio.run(self.release_in_tasks())
         self.client.close()
 
 
@@ -406,6 +413,7 @@ class Asyncio(Python):
         await asyncio.gather(*tasks)
 
     async def close(self) -> None:
+        await self.release_in_tasks()
         await self.client.aclose()
 
 

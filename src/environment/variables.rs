@@ -1,6 +1,6 @@
 //! Reads single variables, and collects the faults in their values.
 
-use std::{fmt, path::PathBuf};
+use std::fmt;
 
 use super::{
     names::PREFIX,
@@ -9,7 +9,7 @@ use super::{
 use crate::{
     agent::AgentBuilder,
     config::{ConfigError, ConfigFault},
-    runtime::paths::{path_from_text, path_from_variable},
+    runtime::paths,
     types::{Diagnostic, text},
 };
 
@@ -103,12 +103,12 @@ impl Variables {
         self.parse(name, parse_switch) == Some(true)
     }
 
-    pub(super) fn path(&mut self, name: &str) -> Option<PathBuf> {
+    #[cfg(feature = "tls")]
+    pub(super) fn path(&mut self, name: &str) -> Option<std::path::PathBuf> {
         // The error for a path would show a secret that was put there by mistake.
         self.text(name)?;
-        path_from_text(std::env::var_os(format!("{PREFIX}{name}"))?.into())
-            .map_err(|error| self.refuse(name, error))
-            .ok()?
+        let written = std::env::var_os(format!("{PREFIX}{name}"))?;
+        paths::path_from_text(written.into()).map_err(|error| self.refuse(name, error)).ok()?
     }
 
     /// Refuses `name` if `other` is set, too.
@@ -132,7 +132,7 @@ impl Variables {
     pub(super) fn finish<T>(mut self, builder: T) -> Result<T, ConfigError> {
         // These are read when they are needed, which may be much later.
         for name in ["LOCAL_DIR", "WILL_DIR"] {
-            self.parse(name, |_| path_from_variable(&format!("{PREFIX}{name}")));
+            self.parse(name, |_| paths::path_from_variable(&format!("{PREFIX}{name}")));
         }
 
         for warning in super::unknown_variables() {

@@ -15,7 +15,14 @@
 #[path = "../cli/harness.rs"]
 mod harness;
 
-use std::{fs, path::Path};
+use std::{
+    fs,
+    path::Path,
+    sync::{
+        Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
 
 use rustix::process::Signal;
 
@@ -23,6 +30,14 @@ use crate::harness::{Process, command, has_tool, leasehold, report_skipped, wait
 
 /// The exit code on a system that can't create hosts.
 const NO_HOSTS: i32 = 69;
+
+/// Lets only a few tests run at once. Each starts a cluster, and with more of them beside a build, a grant takes so long to
+/// reach its holder that the first fault comes before it.
+fn wait_for_turn() -> MutexGuard<'static, ()> {
+    static LANES: [Mutex<()>; 4] = [const { Mutex::new(()) }; 4];
+    static TESTS: AtomicUsize = AtomicUsize::new(0);
+    LANES[TESTS.fetch_add(1, Ordering::Relaxed) % LANES.len()].lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 fn start(dir: &Path, flags: &[&str], script: &str) -> Process {
     let mut command = leasehold(&["chaos", "exec", "--out", "timeline.html"]);
@@ -52,6 +67,7 @@ fn processes_in(dir: &Path) -> usize {
 
 #[test]
 fn fault_takes_the_lease_from_its_holder_and_a_failed_check_tells_its_story() {
+    let _turn = wait_for_turn();
     let dir = tempfile::tempdir().unwrap();
     let work = r#"echo "<b>$LEASEHOLD_TOKEN"; echo $LEASEHOLD_TOKEN >> tokens; exec sleep 600"#;
     let script = format!(r#"while :; do "$0" run job -- sh -c '{work}'; done"#);
@@ -76,6 +92,7 @@ fn fault_takes_the_lease_from_its_holder_and_a_failed_check_tells_its_story() {
 
 #[test]
 fn hosts_have_no_way_out_and_no_process_outlives_kill_9() {
+    let _turn = wait_for_turn();
     let temporary = tempfile::tempdir().unwrap();
     let dir = temporary.path().canonicalize().unwrap();
     let script = "LC_ALL=C bash -c ': > /dev/tcp/192.0.2.1/9' 2> $HOSTNAME.error
@@ -138,6 +155,7 @@ fn start_with_store(dir: &Path, length: &str, service: &str, script: &str) -> Op
 
 #[test]
 fn service_faults_deliver_a_write_after_that_of_the_next_holder_and_lose_an_answer() {
+    let _turn = wait_for_turn();
     let dir = tempfile::tempdir().unwrap();
     let Some(run) = start_with_store(dir.path(), "2m", STORE, WRITER) else { return };
     let run = follow(run, &["after those of the next holder", "round 2", "lost answer:"]).unwrap();
@@ -156,6 +174,7 @@ fn service_faults_deliver_a_write_after_that_of_the_next_holder_and_lose_an_answ
 
 #[test]
 fn write_among_reads_arrives_between_the_first_read_and_the_first_write_of_the_next_holder() {
+    let _turn = wait_for_turn();
     let dir = tempfile::tempdir().unwrap();
     let script = r#"exec "$0" run job -- python3 store.py read-and-write"#;
     let Some(run) = start_with_store(dir.path(), "2m", STORE, script) else { return };
@@ -173,6 +192,7 @@ fn write_among_reads_arrives_between_the_first_read_and_the_first_write_of_the_n
 
 #[test]
 fn request_on_a_closed_connection_is_not_counted_and_the_pass_warns() {
+    let _turn = wait_for_turn();
     let dir = tempfile::tempdir().unwrap();
     let Some(run) = start_with_store(dir.path(), "3s", IMPATIENT_STORE, WRITER) else { return };
     let output = follow(run, &["delivered no request", "quiet", "get SIGTERM"]).unwrap().wait();
@@ -183,6 +203,7 @@ fn request_on_a_closed_connection_is_not_counted_and_the_pass_warns() {
 
 #[test]
 fn write_arrives_late_on_a_new_connection_if_the_service_closes_idle_ones() {
+    let _turn = wait_for_turn();
     let dir = tempfile::tempdir().unwrap();
     let script = r#"while :; do "$0" run job -- sh -c 'while echo $LEASEHOLD_TOKEN; do sleep 0.3; done'; done |
         python3 store.py forward"#;
@@ -200,6 +221,7 @@ fn write_arrives_late_on_a_new_connection_if_the_service_closes_idle_ones() {
 
 #[test]
 fn pass_without_a_visible_token_warns_that_the_late_requests_may_have_been_reads() {
+    let _turn = wait_for_turn();
     let dir = tempfile::tempdir().unwrap();
     let script = r#"exec "$0" run job -- env LEASEHOLD_TOKEN=hidden python3 store.py read-and-write"#;
     let Some(run) = start_with_store(dir.path(), "3s", STORE, script) else { return };
@@ -208,6 +230,7 @@ fn pass_without_a_visible_token_warns_that_the_late_requests_may_have_been_reads
 
 #[test]
 fn check_in_the_manual_passes_only_a_ledger_that_was_read_and_is_in_order() {
+    let _turn = wait_for_turn();
     let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/testing-your-program.md");
     let manual = fs::read_to_string(manual).unwrap();
     let check = manual.lines().find(|line| line.starts_with("psql ")).unwrap();
@@ -224,6 +247,7 @@ fn check_in_the_manual_passes_only_a_ledger_that_was_read_and_is_in_order() {
 
 #[test]
 fn pass_warns_of_a_dead_scheduler_of_killed_processes_and_of_untested_windows() {
+    let _turn = wait_for_turn();
     let dir = tempfile::tempdir().unwrap();
     // The scheduler gets the first grant, so that the first fault can't miss it.
     let script = r#"mkdir once && "$0" run scheduler -- sh -c 'touch runs; exec sleep 600' &
@@ -246,6 +270,7 @@ fn pass_warns_of_a_dead_scheduler_of_killed_processes_and_of_untested_windows() 
 
 #[test]
 fn service_is_awaited_and_stopped_gracefully_and_a_program_that_ends_is_restarted() {
+    let _turn = wait_for_turn();
     let dir = tempfile::tempdir().unwrap();
     // The outer shell passes no signal on.
     let service = r#"sh -c 'trap "sleep 0.2; touch saved; exit" TERM; until [ -e asked ]; do sleep 0.1; done
@@ -266,6 +291,7 @@ fn service_is_awaited_and_stopped_gracefully_and_a_program_that_ends_is_restarte
 
 #[test]
 fn run_that_has_shown_nothing_names_the_likely_causes_with_their_flags() {
+    let _turn = wait_for_turn();
     let cases: [(&[&str], &[&str]); 2] = [
         (&[], &["no lease was granted", "give --agents", "with --service", "raise --grants-within"]),
         (&["--service", "sleep 600", "--service-ready", "false"], &["--service-ready didn't succeed"]),

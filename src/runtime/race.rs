@@ -8,7 +8,7 @@ use std::{
 };
 
 /// Starts a wait for the first of several futures. `outcome` names the output of this one, usually as a variant of
-/// the caller's enum. [`Race::or`] adds the others.
+/// the caller's enum. The method `or` of its result adds the others.
 ///
 /// If several are ready, the one that was added first wins, so that a simulation can replay the choice. All are
 /// dropped together with the race, the last one first.

@@ -6,6 +6,9 @@ from pathlib import Path
 import pytest
 from user import README, ROOT, TUTORIAL, User, block
 
+# The README's program has a scheduled job.
+FEATURES = "--features cron"
+
 
 def documented(heading: str) -> list[str]:
     """The commands for the library, the program and the Python package."""
@@ -15,7 +18,7 @@ def documented(heading: str) -> list[str]:
 
 def test_readme_and_tutorial_have_the_commands_for_a_clone() -> None:
     library, program, _ = documented("From a clone")
-    assert library in block(README, "text", "cargo add").splitlines()
+    assert f"{library} {FEATURES}" in block(README, "text", "cargo add").splitlines()
     assert f"`{program}`" in TUTORIAL.read_text()
 
 
@@ -28,7 +31,7 @@ def test_library_program_and_package_are_installed(heading: str, tmp_path: Path)
 
     user.run(program)
     user.run_shell_example()
-    user.run_rust_example(library)
+    user.run_rust_example(f"{library} {FEATURES}")
 
     (user.prefix / "bin/leasehold").unlink()
     user.create_python_environment()

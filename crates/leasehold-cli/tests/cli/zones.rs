@@ -35,15 +35,16 @@ fn nine_agents_lose_each_zone_in_turn_and_a_holder_elsewhere_keeps_its_lease() {
     let replicas = Replicas::at(&addresses);
     let dir = tempfile::tempdir().unwrap();
     let addresses_in = |zone: usize| addresses[3 * zone..3 * zone + 3].join(",");
-    let start_zone = |zone: usize| {
+    let start_with_list = |zone: usize, list: &str| {
         [0, 1, 2].map(|n| {
             let name = format!("{}-{n}", ZONES[zone]);
             let mut agent =
                 replicas.command(&["agent", "--expect", "3", "--dead-after", "6s", "--zone", ZONES[zone]]);
             agent.args(["--name", &name, "--data-dir", &name, "--listen", &addresses[3 * zone + n]]);
-            Process::spawn(agent.args(["--discover", &addresses[..3 * zone + 3].join(",")]).current_dir(&dir))
+            Process::spawn(agent.args(["--discover", list]).current_dir(&dir))
         })
     };
+    let start_zone = |zone: usize| start_with_list(zone, &addresses.join(","));
     let await_status = |zone: usize, texts: &[&str]| {
         wait_for(texts, || {
             let status = replicas.output(&["status", "--connect", &addresses_in(zone)]);
@@ -51,7 +52,10 @@ fn nine_agents_lose_each_zone_in_turn_and_a_holder_elsewhere_keeps_its_lease() {
         });
     };
 
-    // The zones start in turn, so the first one has most votes.
+    // The zones start in turn, so the first one has most votes. It forms the cluster alone, and then lists the others.
+    let founders = start_with_list(0, &addresses_in(0));
+    await_status(0, &["the cluster grants,", "3 of 3 voters"]);
+    founders.into_iter().for_each(Process::kill);
     let mut agents = vec![start_zone(0)];
     await_status(0, &["the cluster grants,"]);
     agents.push(start_zone(1));

@@ -10,6 +10,8 @@ Each recording is an archive, and a JSON file with what the program reported at 
 - `local`: the directory of a local cluster whose server was killed while a command held a lease.
 - `last-sets`, `last-run`, `last-delay`: the directory of an only agent that was killed. It has no snapshot, and its log
   ends with waiting sets, with a job that still runs, or with a lock delay.
+- `full-runs`: the directory of an only agent that was killed. Its snapshot has a full table of runs. In the log after
+  it, a new job has taken the place of `over/0`. The slot of `over/1` is over, too.
 - `certs`: an authority, and a certificate for each role.
 """
 
@@ -22,6 +24,7 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -34,6 +37,14 @@ DAY_MS = 24 * 60 * 60 * 1000
 KINDS = ["held", "shared", "permits", "revoked", "delayed", "job", "failed-job", "größe 1"]
 KINDS += ["set-a", "set-b", "tree", "tree/file", "any-a", "any-b", "free", "late-job"]
 KINDS += ["group/shards/workers", "group/shards/0", "group/shards/1"]
+RUNS_MAX = 10_000
+
+
+def yearly_from_now() -> str:
+    """A schedule whose slot has just begun. A cluster grants no slot that began before its bootstrap."""
+    start = datetime.now(UTC) + timedelta(seconds=1)
+    time.sleep(1)
+    return start.strftime("%S %M %H %d %m *")
 
 
 class Recorder:
@@ -41,6 +52,7 @@ class Recorder:
         self.http = agent.http
         self.cluster = agent.cluster
         self.lease_ids: dict[str, str] = {}
+        self.cron = yearly_from_now()
 
     def post(self, path: str, **body: object) -> None:
         status, answer = self.http.request(f"/v1/{path}", body)
@@ -63,7 +75,7 @@ class Recorder:
         self.acquire(f"{prefix}/revoked", "anna")
         self.cluster.query("revoke", f"{prefix}/revoked", "--reason", "maintenance", "--as", "operator")
         for name, exit_code in [("job", 0), ("failed-job", 3)]:
-            lease_id = self.acquire(f"{prefix}/{name}", "anna", cron="@yearly")
+            lease_id = self.acquire(f"{prefix}/{name}", "anna", cron=self.cron)
             self.post("release", lease_id=lease_id, exit_code=exit_code)
         self.acquire(f"{prefix}/größe 1", "jürgen")
         self.create_sets_and_shards(prefix)
@@ -82,7 +94,7 @@ class Recorder:
         self.acquire(f"{prefix}/set-b", "cleo", names=[f"{prefix}/free"], wait_ms=1, metadata="waits for two")
         for agent in ["anna", "bert", "cleo"]:
             self.acquire(f"{prefix}/any", agent, any_of=[f"{prefix}/any-a", f"{prefix}/any-b"], wait_ms=1)
-        lease_id = self.acquire(f"{prefix}/late-job", "anna", cron="@yearly")
+        lease_id = self.acquire(f"{prefix}/late-job", "anna", cron=self.cron)
         self.post("release", lease_id=lease_id)
         # The cluster knows a shard group only as these leases.
         for number, agent in enumerate(["anna", "bert"]):
@@ -99,8 +111,8 @@ class Recorder:
         return ["a", "b", "c", "d"]
 
     def end_with_a_run(self) -> list[str]:
-        self.post("release", lease_id=self.acquire("done", "anna", cron="@yearly"), exit_code=0)
-        self.acquire("running", "anna", cron="@yearly")
+        self.post("release", lease_id=self.acquire("done", "anna", cron=self.cron), exit_code=0)
+        self.acquire("running", "anna", cron=self.cron)
         return ["done", "running"]
 
     def end_with_a_lock_delay(self) -> list[str]:
@@ -112,6 +124,37 @@ class Recorder:
         self.post("acquire", name=f"filler/{number % 64}", agent="f", lease_id=lease_id, mode="shared")
         self.post("release", lease_id=lease_id)
 
+    def write_until_snapshot(self) -> None:
+        """Commands can share a log entry, so their number doesn't say when the snapshot comes."""
+        snapshots = self.cluster.data_dir(0) / "snapshots"
+        earlier = set(snapshots.iterdir())
+        written = 0
+        with ThreadPoolExecutor(4) as pool:
+            while set(snapshots.iterdir()) <= earlier:
+                list(pool.map(self.write_two_entries, range(written, written + 200)))
+                written += 200
+
+    def run_numbered_job(self, number: int) -> None:
+        """Each third job fails."""
+        lease_id = f"b7d9f1a3c5e70246{number + 1:016x}"
+        self.post("acquire", name=f"job/{number}", agent="anna", lease_id=lease_id, cron=self.cron)
+        self.post("release", lease_id=lease_id, exit_code=int(number % 3 == 0))
+
+    def end_with_a_full_table_of_runs(self) -> list[str]:
+        over = ["over/0", "over/1"]
+        for name in over:
+            self.post("release", lease_id=self.acquire(name, "anna", cron="* * * * * *", wait_ms=5000), exit_code=0)
+            time.sleep(1)
+
+        # The horizon moves to the slot of the forgotten run, so the other jobs need a later one.
+        self.cron = yearly_from_now()
+        last = RUNS_MAX - len(over)
+        with ThreadPoolExecutor(4) as pool:
+            list(pool.map(self.run_numbered_job, range(last)))
+        self.write_until_snapshot()
+        self.run_numbered_job(last)
+        return [*over, "job/0", "job/1", f"job/{last}"]
+
 
 def pack(archive: Path, folder: Path, *entries: str) -> None:
     subprocess.run(["tar", "--sparse", "-czf", archive, *entries], cwd=folder, check=True)
@@ -122,13 +165,7 @@ def record_data(stack: ExitStack, folder: Path, program: Path, archive: Path) ->
     cluster = recorder.cluster
     cluster.query("memory-budget", "300")
     recorder.create_every_kind("snapshot")
-
-    # Commands can share a log entry, so their number doesn't say when the snapshot comes.
-    written = 0
-    with ThreadPoolExecutor(4) as pool:
-        while not any((cluster.data_dir(0) / "snapshots").iterdir()):
-            list(pool.map(recorder.write_two_entries, range(written, written + 200)))
-            written += 200
+    recorder.write_until_snapshot()
     recorder.create_every_kind("log")
 
     names = [f"{prefix}/{kind}" for prefix in ["snapshot", "log"] for kind in KINDS]
@@ -221,6 +258,7 @@ RECORDINGS: dict[str, Callable[[ExitStack, Path, Path, Path], dict[str, Any]]] =
     "last-sets": partial(record_end_of_log, Recorder.end_with_waiting_sets),
     "last-run": partial(record_end_of_log, Recorder.end_with_a_run),
     "last-delay": partial(record_end_of_log, Recorder.end_with_a_lock_delay),
+    "full-runs": partial(record_end_of_log, Recorder.end_with_a_full_table_of_runs),
     "certs": record_certs,
 }
 

@@ -4,7 +4,7 @@ The file compiles as long as the library keeps that interface. `.ci/released` ch
 first command in its source, and the second in today's:
 
     RUSTC_BOOTSTRAP=1 cargo rustdoc --lib --features chaos,conformance,cron,http,lan,metrics,object_store-0_14,tls \\
-        -- -Z unstable-options --output-format json
+        -- -Z unstable-options --output-format json --document-hidden-items
     python3 .ci/record_interface.py target/doc/leasehold.json VERSION
 
 rustdoc's JSON changes with the compiler: this script reads that of Rust 1.100.
@@ -35,8 +35,8 @@ PUBLIC_PATHS = {
 IGNORED_TRAITS = {"Drop", "Freeze", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin"}
 # The futures of a simulation are not `Send`.
 SINGLE_THREADED = re.compile(r"chaos::Sim\b")
-# A type for an argument whose trait no program can name.
-IMPLEMENTORS = {"AgentOrClient": "leasehold::Client"}
+# A type for an argument whose bound no program can name.
+IMPLEMENTORS = {"AgentOrClient": "leasehold::Client", "Seeds": "std::ops::Range<u64>"}
 
 
 class Unnameable(Exception):
@@ -51,9 +51,24 @@ def angled(parts: list[str]) -> str:
     return f"<{', '.join(parts)}>" if parts else ""
 
 
+def remove_hidden(node: Json, hidden: set[int]) -> None:
+    """Takes these items out of their lists. rustdoc would also leave out what a hidden module exports elsewhere."""
+    for key, value in list(node.items()):
+        if isinstance(value, dict):
+            remove_hidden(value, hidden)
+        elif key == "tuple" and isinstance(value, list):
+            node[key] = [None if isinstance(field, int) and field in hidden else field for field in value]
+        elif key in ("items", "impls", "fields", "variants"):
+            node[key] = [item for item in value if item not in hidden]
+            if key == "fields" and node[key] != value:
+                node["has_stripped_fields"] = True
+
+
 class Interface:
     def __init__(self, crate: Json) -> None:
         self.index: Json = crate["index"]
+        hidden = {item["id"] for item in self.index.values() if {"other": "#[doc(hidden)]"} in item["attrs"]}
+        remove_hidden(self.index, hidden)
         self.origins: Json = crate["paths"]
         self.items = sorted(self.walk(self.item(crate["root"]), "leasehold"), key=lambda found: found[0])
         self.paths = {item["id"]: path for path, item in reversed(self.items)}

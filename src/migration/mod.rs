@@ -111,6 +111,7 @@ pub enum Migration {
 ///
 /// | release | commit | format version |
 /// | --- | --- | --- |
+/// | 0.3.0 | `9a1bd3d8` | 7 |
 /// | 0.2.0 | `6a74cedf` | 6 |
 /// | 0.1.8 | `5b21c3f3` | 5 |
 /// | 0.1.7 | `3d2f0319` | 5 |

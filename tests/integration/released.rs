@@ -17,7 +17,7 @@ use tempfile::TempDir;
 
 use crate::cluster::fixture::Cluster;
 
-/// Release 0.1.2 writes these files with the code of 0.1.1.
+/// The other releases write the same files as their predecessors.
 const RELEASES: [&str; 4] = ["0.2.0", "0.1.1", "0.1.0", "5134bc2"];
 
 /// A copy of a folder in `tests/released/`.

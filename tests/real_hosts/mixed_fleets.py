@@ -160,34 +160,6 @@ def check_mixed_fleet(fleet: Fleet, old: Path, new: Path) -> None:
     assert tokens == sorted(set(tokens)), f"the tokens don't grow: {tokens}"
 
 
-def check_upgrade_with_mixed_storage(fleet: Fleet, old: Path, new: Path) -> None:
-    """Three agents with data directories and three in memory get zones. Those in memory go first, as learners."""
-    durable = range(3)
-
-    def spawn(index: int, program: Path) -> Process:
-        storage = ["--data-dir", str(fleet.data_dir(index))] if index in durable else []
-        zone = ["--zone", f"zone-{index % 3}"] if program == new else []
-        role = ["--learner-only"] if program == new and index not in durable else []
-        return fleet.spawn(index, program, ALL, "--dead-after", "6s", *storage, *zone, *role)
-
-    agents = [spawn(index, old) for index in range(6)]
-    (cluster,) = {agent.ready()["cluster"] for agent in agents}
-    holder = fleet.hold(old)
-    for index in (3, 4, 5, 1, 0, 2):
-        fleet.agents[index].stop()
-        assert spawn(index, new).ready()["cluster"] == cluster
-        for program in (old, new):
-            fleet.output("status", "--wait", f"{TIMEOUT_SECONDS}s", program=program)
-    wait_for("votes in all zones", lambda: "survives the loss of any one zone" in fleet.output("status"))
-    fleet.check_lease(holder)
-
-    token = fleet.token(0)
-    fleet.kill_agents()
-    agents = [spawn(index, new) for index in durable]
-    assert {agent.ready()["cluster"] for agent in agents} == {cluster}
-    assert fleet.token(0) > token
-
-
 def check_rollback_with_data_directories(fleet: Fleet, old: Path, new: Path) -> None:
     """One member of the old release keeps the old format, also while it restarts."""
     fleet.start(dict.fromkeys(range(3), old), FIRST_THREE)

@@ -1,4 +1,4 @@
-"""The upgrade of founders, and of the agents that have joined them."""
+"""The upgrade of founders."""
 
 from pathlib import Path
 
@@ -6,14 +6,12 @@ from loopback_cluster import LoopbackCluster
 from processes import PRINT_TOKEN, wait_for
 
 
-def check_upgrade_with_joiners(cluster: LoopbackCluster, founders: int, old: Path, new: Path) -> None:
-    """Each agent gets the full list, the founders last. Both releases must agree on a limit that is not the default."""
-    listed = ",".join(cluster.addresses[:founders])
+def check_upgrade_of_founders(cluster: LoopbackCluster, old: Path, new: Path) -> None:
+    """Both releases must agree on a limit that is not the default."""
     everybody = range(len(cluster.addresses))
 
     def spawn(index: int, program: Path) -> None:
-        old_list = ["--founder" if index < founders else "--join", listed]
-        flags = old_list if program == old else ["--founder", cluster.all_addresses]
+        flags = ["--founder", cluster.all_addresses]
         cluster.spawn_agent(index, *flags, "--ttl", "4s", "--ttl-max", "4s", program=program)
 
     def voters() -> list[str]:

@@ -8,7 +8,11 @@ use crate::{
 
 #[test]
 fn authority_issues_certificates_that_work_beside_its_old_ones() {
-    let (dir, _) = unpack("0.2.0", "certs", &[]);
+    ["0.2.0", "0.3.0"].into_iter().for_each(check_authority);
+}
+
+fn check_authority(release: &str) {
+    let (dir, _) = unpack(release, "certs", &[]);
     let certs = dir.path().join("certs");
     for (name, role) in [("agent-0", "member"), ("new-client", "client")] {
         let mut issue = leasehold(&["certs", "issue", name, "--role", role, "--dir"]);

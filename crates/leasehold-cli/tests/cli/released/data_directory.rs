@@ -13,8 +13,8 @@ use super::{
 };
 use crate::harness::{Process, json_lines, leasehold};
 
-const RELEASES: [&str; 10] =
-    ["0.1.0", "0.1.1", "0.1.2", "0.1.3", "0.1.4", "0.1.5", "0.1.6", "0.1.7", "0.1.8", "0.2.0"];
+const RELEASES: [&str; 11] =
+    ["0.1.0", "0.1.1", "0.1.2", "0.1.3", "0.1.4", "0.1.5", "0.1.6", "0.1.7", "0.1.8", "0.2.0", "0.3.0"];
 
 fn unpack(release: &str) -> (TempDir, Value) {
     recording::unpack(release, "data", &["data"])
@@ -103,7 +103,11 @@ fn check_holders_and_waiters(release: &str) {
 
 #[test]
 fn waiters_get_the_names_of_recorded_sets() {
-    let (dir, recorded) = unpack("0.1.1");
+    ["0.1.1", "0.3.0"].into_iter().for_each(check_sets);
+}
+
+fn check_sets(release: &str) {
+    let (dir, recorded) = unpack(release);
     let agent = HttpAgent::start(dir.path());
     for prefix in ["snapshot", "log"] {
         let lease = |name_and_agent| json!({ "lease_id": recorded["lease_ids"][format!("{prefix}/{name_and_agent}")] });

@@ -1,5 +1,7 @@
-//! Logs without a snapshot. A log doesn't say who was granted, so their last entries must replay by the rules of their release.
+//! The last entries of logs. A log doesn't say who was granted or forgotten, so they must replay by the rules of their release.
 
+use futures_util::{StreamExt as _, stream};
+use leasehold::Client;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -8,6 +10,9 @@ use super::{
     http::{HttpAgent, new_lease_id},
     recording::unpack,
 };
+use crate::schedule::daily_from_now;
+
+const RELEASES: [&str; 2] = ["0.2.0", "0.3.0"];
 
 struct Replayed {
     agent: HttpAgent,
@@ -17,8 +22,8 @@ struct Replayed {
 
 impl Replayed {
     /// Checks the recorded names after two starts. The second one replays the log across the change of the format.
-    fn start(recording: &str) -> Self {
-        let (dir, recorded) = unpack("0.2.0", recording, &["data"]);
+    fn start(release: &str, recording: &str) -> Self {
+        let (dir, recorded) = unpack(release, recording, &["data"]);
         let start = || {
             let agent = HttpAgent::start(dir.path());
             for name in recorded["names"].as_array().unwrap() {
@@ -49,7 +54,11 @@ impl Replayed {
 
 #[test]
 fn waiting_sets_keep_their_order() {
-    let log = Replayed::start("last-sets");
+    RELEASES.into_iter().for_each(check_waiting_sets);
+}
+
+fn check_waiting_sets(release: &str) {
+    let log = Replayed::start(release, "last-sets");
     let passed = log.renew("b anna", 200);
     log.release("a anna");
     log.renew("a bert", 423);
@@ -65,7 +74,11 @@ fn waiting_sets_keep_their_order() {
 
 #[test]
 fn running_job_keeps_its_lease_and_records_its_end() {
-    let log = Replayed::start("last-run");
+    RELEASES.into_iter().for_each(check_running_job);
+}
+
+fn check_running_job(release: &str) {
+    let log = Replayed::start(release, "last-run");
     log.renew("running anna", 200);
 
     let mut release = log.lease("running anna");
@@ -75,10 +88,37 @@ fn running_job_keeps_its_lease_and_records_its_end() {
 }
 
 #[test]
-fn lock_delay_goes_on_and_so_does_a_lease_from_within_one() {
-    let log = Replayed::start("last-delay");
-    log.renew("resumed anna", 200);
+fn lock_delay_goes_on() {
+    for release in RELEASES {
+        let request = json!({ "name": "delayed", "agent": "bert", "lease_id": new_lease_id() });
+        Replayed::start(release, "last-delay").agent.post("/v1/acquire", &request, 409);
+    }
+}
 
-    let request = json!({ "name": "delayed", "agent": "bert", "lease_id": new_lease_id() });
-    log.agent.post("/v1/acquire", &request, 409);
+#[test]
+fn lease_from_within_a_lock_delay_goes_on() {
+    Replayed::start("0.2.0", "last-delay").renew("resumed anna", 200);
+}
+
+#[tokio::test]
+async fn full_table_keeps_each_run_and_makes_room_for_a_new_job() {
+    let log = Replayed::start("0.3.0", "full-runs");
+    let client = Client::builder("bert").agents([&log.agent.address]).connect().await.unwrap();
+    let last_run = async |name: String| client.inspect(&name).await.unwrap().last_run;
+
+    // The slot of `over/1` is the oldest one, and it is over.
+    assert!(last_run("over/1".into()).await.is_some());
+    let lease_id = new_lease_id();
+    let job = json!({ "name": "new", "agent": "bert", "lease_id": lease_id, "cron": daily_from_now() });
+    log.agent.post("/v1/acquire", &job, 200);
+    log.agent.post("/v1/release", &json!({ "lease_id": lease_id, "exit_code": 0 }), 204);
+    assert!(last_run("over/1".into()).await.is_none());
+
+    let check = async |number: i32| {
+        let run =
+            last_run(format!("job/{number}")).await.unwrap_or_else(|| panic!("job/{number} has no run"));
+        assert_eq!(run.exit_code, Some((number % 3 == 0).into()), "job/{number}");
+    };
+    stream::iter(0..9_999).for_each_concurrent(64, check).await;
+    client.close().await;
 }

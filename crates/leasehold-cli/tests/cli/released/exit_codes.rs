@@ -12,9 +12,12 @@ fn each_outcome_has_its_exit_code() {
     let agent = SingleAgent::start("10s");
     let holder = agent.hold("held", "anna", &[]);
     let token = agent.json(&["holder", "held"])["token"].take();
+    let cron = crate::schedule::daily_from_now();
     for (args, code) in [
         (&["holder", "free"][..], 0),
-        (&["run", "job", "--cron", &crate::schedule::daily_from_now(), "--", "true"], 0),
+        (&["run", "job", "--cron", &cron, "--", "true"], 0),
+        (&["run", "failing", "--cron", &cron, "--timezone", "UTC", "--", "false"], 1),
+        (&["run", "failing", "--cron", &cron, "--timezone", "UTC", "--", "true"], 79),
         (&["run", "a", "b", "--subtree", "c", "--", "true"], 0),
         (&["run", "held", "free", "--any", "--no-wait", "--", "true"], 0),
         (&["run", "held", "free", "--no-wait", "--", "true"], 75),

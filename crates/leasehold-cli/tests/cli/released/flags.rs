@@ -22,13 +22,13 @@ const CLIENTS: &[(&str, &str)] = &[
     (
         "run orders",
         "json ttl=10s wait=500ms no-wait shared permits=2 lock-delay=2m retry-failed metadata=text \
-         grace=0 as=anna subtree=src any leave-running",
+         grace=0 as=anna subtree=src any leave-running linger=10m cron=@daily timezone=Europe/Berlin loop",
     ),
     #[cfg(feature = "mcp")]
     ("mcp", "prefix=project/ ttl=1h as=anna root=. keep-place=1m"),
     #[cfg(feature = "mcp")]
     ("hook", "prefix=project/ root=. as=anna"),
-    ("init", "json"),
+    ("init", "json holders-gone"),
     ("is-current orders 7", "json"),
     ("revoke orders", "json reason=text wait=10s as=anna"),
     ("transfer orders", "json to=bert reason=text wait=10s as=anna"),
@@ -44,7 +44,8 @@ const AGENT: &str = "name=a listen=127.0.0.1:1 founder=127.0.0.1:1,127.0.0.1:2 \
                      quota=leases=5 advertise=127.0.0.1:1 data-dir=data allow-member=a,b \
                      allow-client=c allow-reader=d permissions=permissions.toml ttl=10s \
                      profile=default http=127.0.0.1:3 http-token-file=token log-format=text \
-                     discover=agents:1 expect=3 leave-on-stop ttl-max=10s cluster-name=shop voters-min=3 zone=a";
+                     discover=agents:1 expect=3 leave-on-stop ttl-max=10s cluster-name=shop voters-min=3 zone=a \
+                     lan danger-holders-gone danger-open-reads http-reader-token-file=token";
 
 /// Commands without a configuration file, and further values of flags.
 const OTHERS: &[(&str, &str)] = &[
@@ -53,7 +54,7 @@ const OTHERS: &[(&str, &str)] = &[
     ("run orders stock -o", ""),
     ("secret", "authority secret-file=secret"),
     ("ticket anna", "role=client days=30 connect=127.0.0.1:1 secret-file=secret config=leasehold.toml"),
-    ("ticket anna", "role=reader"),
+    ("ticket anna", "role=reader lan"),
     ("migrate", "data-dir=data"),
     #[cfg(feature = "mcp")]
     ("hook", "install"),
@@ -87,6 +88,12 @@ const OTHERS: &[(&str, &str)] = &[
     ("chaos report 7", "agents=3 faults=none only=none out=report.html"),
     #[cfg(feature = "chaos")]
     ("chaos shrink 7", "agents=3 faults=swarm"),
+    #[cfg(all(feature = "chaos", target_os = "linux"))]
+    (
+        "chaos exec",
+        "replicas=3 for=1m seed=7 agents restart check=true grants-within=30s out=report.html service=true \
+         service-ready=true service-faults",
+    ),
 ];
 
 /// Without `LEASEHOLD_`.
@@ -94,11 +101,15 @@ const VARIABLES: &str = "ADVERTISE AGENT_NAME ALLOW_CLIENT ALLOW_MEMBER ALLOW_RE
                          DANGER_PLAINTEXT DATA_DIR DEAD_AFTER DISCOVER EXPECT FORGET_AFTER FOUNDER HTTP HTTP_TOKEN_FILE \
                          JOIN LEARNER_ONLY LEAVE_ON_STOP LISTEN LOCAL LOCAL_DIR LOG_FORMAT \
                          PERMISSIONS PROFILE QUOTA SECRET SECRET_FILE TICKET TICKET_FILE TLS_CA TLS_CERT \
-                         TLS_KEY TTL TTL_MAX VOTERS_MAX CLUSTER_NAME VOTERS_MIN ZONE";
+                         TLS_KEY TTL TTL_MAX VOTERS_MAX CLUSTER_NAME VOTERS_MIN ZONE DANGER_HOLDERS_GONE \
+                         DANGER_OPEN_READS HTTP_READER_TOKEN_FILE LAN WILL_DIR";
 
 fn commands_with_a_file() -> impl Iterator<Item = (&'static str, String)> {
     let clients = CLIENTS.iter().map(|(command, flags)| {
-        (*command, format!("{flags} connect=127.0.0.1:1 local ticket-file=ticket cluster-name=shop {TLS}"))
+        (
+            *command,
+            format!("{flags} connect=127.0.0.1:1 local lan ticket-file=ticket cluster-name=shop {TLS}"),
+        )
     });
     clients.chain([("agent", format!("{AGENT} {TLS}"))])
 }
@@ -186,4 +197,8 @@ fn command_of_run_gets_its_lease_in_variables() {
     let script = r#"echo "$LEASEHOLD_NAMES|$LEASEHOLD_SUBTREES|${LEASEHOLD_PROGRAM_ID:+program}""#;
     let output = agent.output(&["run", "a", "b", "--subtree", "src", "--", "sh", "-c", script]);
     assert_eq!(output.stdout, "a\nb|src|program\n");
+
+    let job = ["run", "job", "--cron", &crate::schedule::daily_from_now(), "--timezone", "UTC", "--"];
+    let output = agent.output(&[&job[..], &["sh", "-c", "echo $LEASEHOLD_SLOT"]].concat());
+    assert!(chrono::DateTime::parse_from_rfc3339(output.stdout.trim()).is_ok(), "{output:?}");
 }

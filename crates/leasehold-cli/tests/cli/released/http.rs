@@ -116,10 +116,10 @@ fn leases_are_acquired_renewed_and_released() {
     assert_problem(&agent.post("/v1/renew", &json!({ "lease_id": id }), 410), "ended");
 
     let cron = crate::schedule::daily_from_now();
-    let job = |id: &str| json!({ "name": "job", "lease_id": id, "agent": "anna", "cron": cron, "retry_failed": true });
+    let job = |id: &str| json!({ "name": "job", "lease_id": id, "agent": "anna", "cron": cron, "timezone": "UTC", "retry_failed": true });
     for exit_code in [1, 0] {
         let id = new_lease_id();
-        agent.post("/v1/acquire", &job(&id), 200);
+        assert_keys(&agent.post("/v1/acquire", &job(&id), 200), "slot");
         agent.post("/v1/release", &json!({ "lease_id": id, "exit_code": exit_code }), 204);
     }
     assert_problem(&agent.post("/v1/acquire", &job(&new_lease_id()), 409), "already-ran");

@@ -99,7 +99,7 @@ fn job_prints_its_last_run() {
         json_lines(&agent.output(&["run", name, "--json", "--cron", &cron, "--", program]).stderr)
     };
     assert_keys(event(&run("job", "true"), "released"), "name");
-    let keys = "agent node token started duration_ms# exit_code# period_ms# next";
+    let keys = "agent node token started duration_ms# exit_code# period_ms# next slot failed?";
     assert_keys(&event(&run("job", "true"), "already_ran")["last_run"], keys);
     assert_keys(&agent.json(&["holder", "job"])["last_run"], keys);
     assert_keys(event(&run("other", "/missing/program"), "failed"), "name detail");

@@ -7,7 +7,7 @@ use crate::harness::{Process, json_lines, leasehold, wait_for};
 
 #[test]
 fn local_cluster_keeps_its_lease_the_run_of_its_job_and_its_tokens() {
-    ["0.1.8", "0.2.0"].into_iter().for_each(check_local_cluster);
+    ["0.1.8", "0.2.0", "0.3.0"].into_iter().for_each(check_local_cluster);
 }
 
 fn check_local_cluster(release: &str) {

@@ -11,6 +11,7 @@ use leasehold::{
     Agent, AgentBuilder,
     http::json,
     settings::{InProcessNetwork, Timing},
+    test_cluster::TestCluster,
 };
 use serde_json::Value;
 use tempfile::TempDir;
@@ -20,8 +21,7 @@ use super::{data_directory::contains, recording::unpack};
 use crate::harness::{TIMEOUT, wait_for};
 
 /// With their formats.
-const RELEASES: [(&str, u8); 4] = [("0.1.0", 1), ("0.1.2", 4), ("0.1.8", 5), ("0.2.0", 6)];
-const LAST_RELEASED_FORMAT: u8 = RELEASES[RELEASES.len() - 1].1;
+const RELEASES: [(&str, u8); 5] = [("0.1.0", 1), ("0.1.2", 4), ("0.1.8", 5), ("0.2.0", 6), ("0.3.0", 7)];
 const MEMBERS: [&str; 3] = ["agent-0", "agent-1", "agent-2"];
 
 struct Cluster {
@@ -108,9 +108,16 @@ impl Cluster {
     }
 
     fn wait_for_new_format(&self) {
-        let is_new = |format: &u8| *format > LAST_RELEASED_FORMAT;
-        wait_for("the new format", || self.formats().iter().all(is_new).then_some(()));
+        let newest = self.runtime.block_on(format_of_a_new_cluster());
+        wait_for("the new format", || self.formats().iter().all(|&format| format == newest).then_some(()));
     }
+}
+
+async fn format_of_a_new_cluster() -> u8 {
+    let cluster = TestCluster::start(1).await.unwrap();
+    let format = cluster.agent(0).unwrap().status().format_version;
+    cluster.shutdown().await;
+    format
 }
 
 #[test]

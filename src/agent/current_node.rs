@@ -226,6 +226,10 @@ impl Requester for CurrentNode {
         Box::pin(async move { drop(self.shut_down().await) })
     }
 
+    fn allows_rollout(&self) -> bool {
+        self.live().belonging.allows_rollout() && self.stop_reason().is_none()
+    }
+
     fn clock(&self) -> &Arc<dyn Clock> {
         &self.settings.clock
     }

@@ -133,7 +133,8 @@ const INIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// In production, use a writer that drops lines when its reader falls behind, such as
 /// `tracing_appender::non_blocking`:
 ///
-/// ```text
+/// ```no_run
+/// # use tracing_subscriber::{filter::{LevelFilter, Targets}, fmt, prelude::*};
 /// let (writer, _flushes_at_exit) = tracing_appender::non_blocking(std::io::stderr());
 /// let filter = Targets::new().with_target("leasehold", LevelFilter::INFO);
 /// tracing_subscriber::registry().with(fmt::layer().with_writer(writer)).with(filter).init();
@@ -262,8 +263,7 @@ impl Agent {
     /// lack of a leader doesn't count.
     #[must_use]
     pub fn allows_rollout(&self) -> bool {
-        let current = &self.shared.current;
-        current.live().belonging.allows_rollout() && current.stop_reason().is_none()
+        self.shared.current.allows_rollout()
     }
 
     /// The address on which the agent accepts other agents and clients. `None` on another network than TCP.

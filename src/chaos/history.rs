@@ -3,6 +3,7 @@
 
 mod calls;
 mod clusters;
+mod loops;
 mod notes;
 mod sets;
 mod watches;
@@ -21,6 +22,7 @@ pub use self::{
 };
 pub(crate) use self::{
     clusters::{ClusterRun, JobRun, LeaseRun},
+    loops::{LoopRun, Loops},
     sets::Scope,
 };
 use super::{environment::FailpointEffect, faults::NOTICED_CLOCK_JUMP, lasting::LastingFaults};
@@ -107,6 +109,7 @@ pub struct History {
     pub(crate) wall_clock_error_max: Duration,
     /// The runs of scheduled jobs whose lease a program has got, in every workload.
     pub(crate) job_runs: Vec<JobRun>,
+    pub(crate) loops: Loops,
 }
 
 /// An entry of the log.

@@ -393,6 +393,15 @@ impl Sim {
         self.recorder().record_release(tenure);
     }
 
+    /// Waits for this time. The script vouches that the cluster grants meanwhile, to every program that runs, so each loop must make
+    /// [progress](super::check::l14).
+    #[doc(hidden)]
+    pub async fn expect_progress(&self, span: Duration) {
+        let from = self.now();
+        self.sleep(span).await;
+        self.recorder().write(|history| history.loops.granting.push(from..self.now()));
+    }
+
     pub(crate) fn failpoints(&self) -> &Failpoints {
         self.cluster().failpoints()
     }

@@ -157,6 +157,7 @@ impl ClientBuilder {
         let default_allowance =
             if self.connect_within.is_some() { Duration::ZERO } else { SLOW_NETWORK_ALLOWANCE };
         ConnectTime {
+            jitter: Duration::ZERO,
             within: self.connect_within.unwrap_or(CONNECT_TIMEOUT),
             allowance_max: self.slow_network_allowance.unwrap_or(default_allowance),
         }

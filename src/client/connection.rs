@@ -83,6 +83,16 @@ pub(super) struct ConnectTime {
     pub(super) within: Duration,
     /// Slow lookups and links may add this much.
     pub(super) allowance_max: Duration,
+    /// A random time up to this is added to each pause, for a wait that thousands of clients may share.
+    pub(super) jitter: Duration,
+}
+
+impl ConnectTime {
+    async fn pause(self) {
+        let pause =
+            if self.jitter.is_zero() { PAUSE } else { runtime::random_between(PAUSE, PAUSE + self.jitter) };
+        runtime::sleep(pause).await;
+    }
 }
 
 /// Makes the transport of a client with this name, on another network than TCP.
@@ -171,8 +181,9 @@ impl Connector {
         &self,
         transport: &dyn Transport,
         clock: &dyn Clock,
-        ConnectTime { within, allowance_max }: ConnectTime,
+        time: ConnectTime,
     ) -> Result<(Hosts, StatusReport), ConnectError> {
+        let ConnectTime { within, allowance_max, .. } = time;
         let mut deadline = Deadline::new(clock.now(), within.saturating_add(allowance_max));
         let mut failure = None;
         loop {
@@ -202,7 +213,7 @@ impl Connector {
             let Found { hosts, failure: why_none, .. } = self.search(transport, times, FIRST_WAVE).await;
             if hosts.is_empty() {
                 failure = failure.filter(|_| times.1 < SHORT_ATTEMPT).or(Some(self.unreachable(why_none)));
-                runtime::sleep(PAUSE).await;
+                time.pause().await;
                 continue;
             }
             let timeout = remaining.min(ATTEMPT_TIMEOUT + slow_link_allowance(transport));
@@ -226,7 +237,7 @@ impl Connector {
                 Err(error) => return Err(error),
                 Ok((at, status)) => return Ok((Hosts::connected(hosts, at, &status), status)),
             }
-            runtime::sleep(PAUSE).await;
+            time.pause().await;
         }
     }
 
@@ -405,10 +416,6 @@ impl Connector {
         ttl: Duration,
         allowance: Duration,
     ) -> Option<(Hosts, ClusterConnection)> {
-        if old == ClusterId::NONE {
-            let time = ConnectTime { within: ATTEMPT_TIMEOUT, allowance_max: SLOW_NETWORK_ALLOWANCE };
-            return self.connect(&runtime::clock::SystemClock, time).await.ok();
-        }
         let (transport, identity) = self.transport();
         let times = (ATTEMPT_TIMEOUT, ATTEMPT_TIMEOUT + allowance);
         let mut hosts = self.search(transport.as_ref(), times, FIRST_WAVE).await.hosts;

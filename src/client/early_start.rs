@@ -22,15 +22,13 @@ impl ClientBuilder {
     /// Doesn't wait for an agent: until one answers, calls wait, and the log says why. Only for `from_env` of each language.
     #[doc(hidden)]
     pub fn connect_in_background(self) -> BoxFuture<'static, Result<Client, ConnectError>> {
-        Box::pin(runtime::run_start(self.host, async move {
-            let client = self.connect_now_or_later(true, None).await?;
-            client.shared.tasks.spawn(client.shared.requester.clone().report_wait_for_cluster());
-            Ok(client)
-        }))
+        Box::pin(runtime::run_start(self.host, self.connect_now_or_later(true, None)))
     }
 
     /// Connects if an agent `is_ready` and answers. Otherwise the client begins with a cluster that no agent has, and moves to the first
-    /// one that it finds, as it would to a successor. `timing` is that of this host's agent, if there is one; its ttl stays the default.
+    /// one that it finds. `timing` is that of this host's agent, if there is one; its ttl stays the default.
+    ///
+    /// A refusal of the client's credentials is an error only if an agent `is_ready`. Otherwise it comes from a stranger at a listed address.
     pub(crate) async fn connect_now_or_later(
         self,
         is_ready: bool,
@@ -38,7 +36,8 @@ impl ClientBuilder {
     ) -> Result<Client, ConnectError> {
         let (clock, host) = (Arc::clone(&self.clock), runtime::Host::current(self.host));
         // On a slow network, the client goes on to connect in the background.
-        let time = ConnectTime { within: CONNECT_TIMEOUT, allowance_max: Duration::ZERO };
+        let time =
+            ConnectTime { within: CONNECT_TIMEOUT, allowance_max: Duration::ZERO, jitter: Duration::ZERO };
         let connector = Connector { ttl: timing.map(|timing| timing.ttl), ..self.connector().await? };
         let connected = if is_ready { Some(connector.connect(&*clock, time).await) } else { None };
         let (hosts, connection) = match connected {
@@ -59,6 +58,13 @@ impl ClientBuilder {
         let tasks = Tasks::new();
         connector.lan.iter().for_each(|lan| lan.end_with(&tasks));
         let requester = FailoverClient::new(connector, hosts, connection, clock, tasks.clone());
-        Ok(Client::start(requester, tasks, host).await)
+        let client = Client::start(requester.clone(), tasks.clone(), host).await;
+
+        let renewer = client.shared.renewer.clone();
+        tasks.spawn(async move {
+            requester.find_first_cluster(&renewer, is_ready).await;
+            requester.report_outages().await;
+        });
+        Ok(client)
     }
 }

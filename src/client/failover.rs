@@ -69,6 +69,8 @@ pub(super) struct FailoverClient {
     connector: Connector,
     /// The connection to the present cluster.
     connection: watch::Sender<Arc<ClusterConnection>>,
+    /// Why the agents refuse a client that has no cluster yet.
+    first_refusal: watch::Sender<Option<String>>,
     /// Notified when an agent belongs to another cluster.
     found_other_cluster: Arc<Notify>,
     reconnections: Arc<Reconnections>,
@@ -109,6 +111,7 @@ impl FailoverClient {
         Arc::new(Self {
             connector,
             connection: watch::Sender::new(Arc::new(connection)),
+            first_refusal: watch::Sender::new(None),
             reconnections: Reconnections::new(found_other_cluster.clone()),
             found_other_cluster,
             hosts: watch::Sender::new(hosts),
@@ -251,6 +254,14 @@ impl Requester for FailoverClient {
 
     fn cluster_id(&self) -> ClusterId {
         self.connection.borrow().cluster
+    }
+
+    fn wait_for_timing(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let mut refusal = self.first_refusal.subscribe();
+            let is_refused = async { drop(refusal.wait_for(Option::is_some).await) };
+            runtime::select2(self.cluster_found(), runtime::select2(is_refused, self.tasks.stopping())).await;
+        })
     }
 
     fn stop_reason(&self) -> Option<String> {

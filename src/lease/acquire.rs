@@ -46,8 +46,6 @@ use crate::{
     },
 };
 
-/// How often a client without a cluster looks whether it has one.
-const CLUSTER_POLL: Duration = Duration::from_millis(50);
 /// The remedy for an option that a `LeaseGuard` can't have.
 const USE_ACCESS: &str = "give the RaftLease to Access::read_write as WriteLease::Raft";
 
@@ -78,7 +76,7 @@ const USE_ACCESS: &str = "give the RaftLease to Access::read_write as WriteLease
 #[must_use = "call acquire(), try_acquire() or singleton() to send the request"]
 pub struct LeaseRequest {
     pub(super) context: Arc<LeaseContext>,
-    names: RequestedNames,
+    pub(super) names: RequestedNames,
     program: Option<Result<AgentName, NameError>>,
     ttl: Option<Duration>,
     wait_at_most: Option<Duration>,
@@ -88,7 +86,7 @@ pub struct LeaseRequest {
     has_watchdog: bool,
     ends_with_process: bool,
     pub(super) has_external_watchdog: bool,
-    yield_to: Option<Waiters>,
+    pub(super) yield_to: Option<Waiters>,
     mode: Mode,
     lock_delay: Duration,
     pub(super) job: JobOptions,
@@ -461,14 +459,9 @@ impl LeaseRequest {
     /// is a refusal for good.
     pub(super) async fn wait_for_default_ttl(&self) {
         let LeaseContext { requester, renewer, .. } = &*self.context;
-        if self.ttl.is_some() || self.wait_at_most.is_some() || !requester.is_remote() {
-            return;
-        }
-        while requester.cluster_id() == ClusterId::NONE
-            && requester.stop_reason().is_none()
-            && !renewer.is_recalling()
-        {
-            Box::pin(runtime::sleep(CLUSTER_POLL)).await;
+        let is_needed = self.ttl.is_none() && self.wait_at_most.is_none();
+        if is_needed && requester.is_remote() && requester.cluster_id() == ClusterId::NONE {
+            Box::pin(runtime::select2(requester.wait_for_timing(), renewer.wait_for_recall())).await;
         }
     }
 

@@ -129,6 +129,13 @@ impl ClusterHandle {
         self.context.requester.clone().close_owner(self.context.renewer.clone()).await;
     }
 
+    /// Whether a rollout may stop the next replica. It is the condition for a readiness probe: see
+    /// [`Agent::allows_rollout`](crate::Agent::allows_rollout). Always true for a client, which has no vote to take over.
+    #[must_use]
+    pub fn allows_rollout(&self) -> bool {
+        self.requester().allows_rollout()
+    }
+
     /// Adds each later lease with a watchdog to this list.
     pub(crate) fn list_watchdogs_in(&self, watchdogs: &Arc<Watchdogs>) {
         self.context.watchdogs.get_or_init(|| watchdogs.clone());

@@ -20,7 +20,7 @@ use futures_util::Stream;
 pub use self::graceful::WorkResult;
 use super::{
     ClusterHandle, Lease, LeaseRequest, Released, Waiters,
-    terms::{self, Terms},
+    terms::{self, TermEnd, Terms},
     watch::Watch,
 };
 use crate::{
@@ -176,7 +176,7 @@ impl Election {
             let lease = terms.next(&request).await?;
             match lease.guard(work(lease.token())).await {
                 Ok(output) => {
-                    terms::release(&lease, false).await;
+                    terms::release(&lease, TermEnd::Returned).await;
                     return Ok(output);
                 }
                 Err(lost) => tracing::info!(%lost, "leadership was lost; campaigning again"),

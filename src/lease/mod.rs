@@ -6,14 +6,14 @@
 //! | Is a lease still valid? | `state.rs` |
 //! | What kills a holder that doesn't stop? | `state/watchdog.rs` |
 //! | Who renews leases, and when? | `renewer.rs`, `renewal_schedule.rs`; for `Lease::renew`, `command_queue.rs` |
-//! | How does a lease end? | this file: release and drop; `transfer.rs`; `recall.rs`; at a stop, `renewer/stop.rs` |
+//! | How does a lease end? | `release.rs`; `transfer.rs`; `recall.rs`; at a stop, `renewer/stop.rs` |
 //! | Who may release a lease, and when? | `release_rule.rs`; during an outage, `background_release.rs` |
 //! | How does a lease end with its process? | `will_slots.rs`, `will_executor.rs` |
 //! | When does a waiter recall a holder? | `yielding.rs` |
 //! | How does a request reach the cluster? | `command_queue.rs`, `requester.rs`, `attempts.rs` |
 //! | Which methods do agents and clients share? | `cluster.rs`, `admin.rs`, `watch.rs` |
 //! | How does a scheduled job get its slot? | `job/` |
-//! | What else can leases be used for? | `singleton.rs`, `election.rs`, `shards/`; `terms.rs` is their loop |
+//! | What else can leases be used for? | `singleton.rs`, `election.rs`, `shards/`; `terms.rs` is their loop, and `loops.rs` the end of the program |
 //! | How does a resource reject old holders? | `fence.rs`, `fenced_object/` |
 
 mod acquire;
@@ -33,9 +33,11 @@ mod fenced_object;
 mod grant;
 mod grant_polls;
 mod job;
+mod loops;
 mod pending_releases;
 mod recall;
 mod recent_index;
+mod release;
 mod release_rule;
 mod renewal_schedule;
 mod renewer;
@@ -104,23 +106,19 @@ pub use self::{
     watch::Watch,
     yielding::Waiters,
 };
-use self::{
-    command_queue::{Command, Reply},
-    grant::GrantedNames,
-    pending_releases::PendingRelease,
-    release_rule::{Release, ReleasePolicy, Standing, Trigger},
-    renewer::RenewalPolicy,
-};
+use self::{grant::GrantedNames, release_rule::Trigger, renewer::RenewalPolicy};
 use crate::{
-    error::{ReleaseError, RenewError},
+    error::RenewError,
     expiry::holder::{LeaseLost, LossReason},
-    rpc::{Call, RenewRejection, RenewResult, RequestError},
-    runtime::{self, BoxFuture, Either, clock, injected_bug::injected},
+    rpc::{RenewRejection, RenewResult, RequestError},
+    runtime::{self, BoxFuture, Either, clock},
     types::{LeaseId, Name, NameSet, NodeId, Token},
 };
 
 /// How long a caller waits for a release. After that, the release goes on in the background.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Stands for the exit code of a lease that was released without one.
+const NO_EXIT_CODE: i32 = i32::MIN;
 /// How long a stop, or the close of an `Access`, waits for the program to give up the leases that it has ended.
 pub(crate) const RELEASE_WAIT: Duration = Duration::from_secs(1);
 /// The warning of a stop or a close that can't wait for the deadline of a lease.
@@ -179,9 +177,8 @@ pub struct Lease {
     is_asked_back: AtomicBool,
     /// Whether `state` has a [`Yielding`](yielding::Yielding). So other leases take no lock to find that out.
     may_yield: bool,
-    /// The start of a job's slot. Boxed because it is rare.
-    #[cfg(feature = "cron")]
-    slot: Option<Box<jiff::ZonedDateTime>>,
+    /// Only for the run of a job. Boxed because it is rare.
+    run: Option<Box<job::Run>>,
 }
 
 /// The result of a release.
@@ -223,8 +220,7 @@ impl Lease {
             has_grace_period,
             is_asked_back,
             may_yield,
-            #[cfg(feature = "cron")]
-            slot: None,
+            run: None,
         })
     }
 
@@ -381,194 +377,6 @@ impl Lease {
             }
         })
     }
-
-    /// Releases the lease, and waits until that is committed. Then the name is free, or the next waiter holds it.
-    ///
-    /// The lease ends at the first poll. Cancel-safe: after dropping the future, the release continues in the
-    /// background.
-    ///
-    /// For a lost lease, it returns [`Released::WasLost`], and waits for the cluster only after a revocation or during a stop. Any other
-    /// loss may be due to an outage, so that release is repeated in the background while the agent or client runs. It counts as
-    /// a failed run of a job. Nothing is sent for a lost lease with a [lock delay](LeaseRequest::lock_delay), after
-    /// [`leave_to_expire`](Self::leave_to_expire), or after [`LossReason::ClusterLost`]. After [`guard`](Self::guard) has dropped work,
-    /// the release waits in the background for the lease's deadline.
-    ///
-    /// # Errors
-    /// [`ReleaseError`] if no leader answered within 10 s. Then the release goes on in the background, and the lease expires
-    /// within its ttl at the latest.
-    pub async fn release(self) -> Result<Released, ReleaseError> {
-        self.release_boxed().await
-    }
-
-    /// The same as [`release`](Self::release), with the result of a scheduled job. 0 means success, as for `release`. A
-    /// [shard](crate::shards::Shard) has failed with any other code, except that `i32::MIN` counts as dropping it. For other
-    /// leases, the exit code has no effect.
-    ///
-    /// # Errors
-    /// See [`release`](Self::release).
-    pub async fn release_with_exit_code(&self, exit_code: i32) -> Result<Released, ReleaseError> {
-        self.release_with(exit_code).await
-    }
-
-    /// The same as [`release`](Self::release), for a lease that several tasks share in an `Arc`. From the first poll on,
-    /// [`check`](Self::check) fails for all of them, with [`LossReason::Released`].
-    ///
-    /// # Errors
-    /// See [`release`](Self::release).
-    pub async fn release_shared(&self) -> Result<Released, ReleaseError> {
-        self.release_boxed().await
-    }
-
-    /// Releases the lease, and waits for the cluster's answer even if the lease is lost. Unlike [`release`](Self::release), it also
-    /// releases a lost lease with a lock delay, which skips the delay. Call this when all work under the lease has stopped.
-    ///
-    /// Does nothing after a release or a transfer. Cancel-safe in the same way as `release`.
-    ///
-    /// # Errors
-    /// See [`release`](Self::release). After an error, you can call this again.
-    pub async fn release_lost(&self) -> Result<(), ReleaseError> {
-        self.state.disarm();
-        // Before the request is sent (rule L1).
-        self.state.end(LossReason::Released);
-        if !self.needs_release.swap(false, Ordering::AcqRel) {
-            return Ok(());
-        }
-
-        // Before the removal, so that a stop which waits for the removal finds the release.
-        let release = self.request_release(None);
-        self.context.renewer.remove(&self.grant.id);
-        self.wait_for_release(release)
-            .await
-            .inspect_err(|_| self.needs_release.store(true, Ordering::Release))
-    }
-
-    /// See [`release`](Self::release).
-    pub(crate) fn release_boxed(&self) -> BoxFuture<'_, Result<Released, ReleaseError>> {
-        self.release_with(0)
-    }
-
-    fn release_with(&self, exit_code: i32) -> BoxFuture<'_, Result<Released, ReleaseError>> {
-        Box::pin(async move {
-            self.state.disarm();
-            if let Some(release) = self.begin_release(Trigger::Call, Some(exit_code)) {
-                self.wait_for_release(release).await?;
-            }
-            Ok(match self.check() {
-                Err(lost) if lost.reason != LossReason::Released => Released::WasLost(lost),
-                _ => Released::Released,
-            })
-        })
-    }
-
-    /// Releases a lease whose [`state`](Self::state) has already been ended by its user.
-    pub(crate) async fn release_ended(&self) -> Result<(), ReleaseError> {
-        let Some(release) = self.begin_release(Trigger::Call, None) else { return Ok(()) };
-        self.wait_for_release(release).await
-    }
-
-    /// After dropping this future, the release continues.
-    async fn wait_for_release(&self, receiver: Reply) -> Result<(), ReleaseError> {
-        let (name, ttl) = (|| self.name().clone(), || self.ttl());
-        injected!(ReleaseAnsweredBeforeCommit => return Ok(()));
-        match receiver.await.map(|answer| answer.result) {
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(RequestError::Refused(detail))) => {
-                Err(ReleaseError::Refused { name: name(), detail: detail.text })
-            }
-            Ok(Err(failure)) => {
-                Err(ReleaseError::Unknown { name: name(), ttl: ttl(), detail: failure.into() })
-            }
-            Err(_) => {
-                let detail = "the agent or client in this process has stopped".into();
-                Err(ReleaseError::Unknown { name: name(), ttl: ttl(), detail })
-            }
-        }
-    }
-
-    /// Ends the lease in this process, and sends its release if [the rule](release_rule) allows that. Returns the reply to wait for.
-    fn begin_release(&self, trigger: Trigger, exit_code: Option<i32>) -> Option<Reply> {
-        if !self.needs_release.swap(false, Ordering::AcqRel) {
-            return None;
-        }
-        self.exit_code.store(exit_code.unwrap_or(0), Ordering::Release);
-
-        // The renewer ends a lease before it forgets it: when the cluster has ended it, or a stop has left it to expire.
-        let policy = self.context.renewer.policy(&self.grant.id)?.release;
-
-        // A lease that stays in the cluster doesn't count as released in the metrics.
-        if release_rule::decide(policy, trigger, Standing::Valid, self.state.is_armed()) == Release::No {
-            self.context.renewer.forget_unreleased(&self.grant.id);
-            return None;
-        }
-
-        // Before the request is sent. After that, another agent may hold the name (rule L1).
-        let was_valid = self.state.end(LossReason::Released);
-        // A run that lost its lease has failed, so it gets no exit code.
-        let reply = if was_valid {
-            Some(self.request_release(exit_code))
-        } else {
-            self.release_after_end(policy, trigger)
-        };
-
-        // After the request, so that a stop which waits for the removal finds the release.
-        if was_valid || self.state.time_until_release().is_zero() {
-            self.context.renewer.remove(&self.grant.id);
-        } else {
-            self.context.renewer.forget_unreleased(&self.grant.id);
-        }
-        reply
-    }
-
-    /// Sends the release of a lease that has ended in this process, if the rule allows that. Returns the reply to wait for.
-    fn release_after_end(&self, policy: ReleasePolicy, trigger: Trigger) -> Option<Reply> {
-        let wait = self.state.time_until_release();
-        let standing = match Standing::of(self.state.peek_end().as_ref()) {
-            Standing::Valid | Standing::Withdrawn if !wait.is_zero() => Standing::Lost,
-            standing => standing,
-        };
-
-        match release_rule::decide(policy, trigger, standing, self.state.is_armed()) {
-            Release::No => None,
-            Release::Awaited => Some(self.request_release(None)),
-            // A stop ends the tasks in the background, and waits only for ordinary releases.
-            Release::InBackground if self.context.renewer.is_recalling() => {
-                if wait.is_zero() {
-                    drop(self.request_release(None));
-                } else {
-                    tracing::warn!(name = %self.name(), "{DROPPED_WORK}");
-                }
-                None
-            }
-            Release::InBackground => {
-                self.context.repeat_after(wait, Call::release(self.grant.id, None));
-                None
-            }
-        }
-    }
-
-    /// Whether a revocation or a stop has ended it.
-    fn is_withdrawn(&self) -> bool {
-        Standing::of(self.state.check().err().as_ref()) == Standing::Withdrawn
-    }
-
-    fn request_release(&self, exit_code: Option<i32>) -> Reply {
-        if let Err(stopped) = self.context.requester.check_running() {
-            return Reply::failed(RequestError::Refused(stopped.to_string().into()));
-        }
-        let name = self.grant.set().is_none().then_some(self.name());
-        let release = PendingRelease::begin(&self.context, name, self.grant.id);
-        let release = Command::Release(release, exit_code);
-
-        // A holder that knows of its revocation leaves the choice of the next holder to the operator.
-        let is_revoked = matches!(
-            self.state.peek_end(),
-            Some(LossReason::Revoked { .. } | LossReason::Transferred { .. })
-        );
-        match self.preferred_successor() {
-            Some(successor) if !is_revoked => self.release_after_transfer(successor, release),
-            _ => self.context.queue.push(release, RELEASE_TIMEOUT).0,
-        }
-    }
 }
 
 /// Why the lease is lost, if the result of its renewal is not `Extended`.
@@ -586,6 +394,7 @@ impl Drop for Lease {
 
         // After a failed transfer, this has no effect: another `Lease` has the same id, and its renewals go on.
         self.begin_release(Trigger::Drop, None);
+        self.state.end_work();
     }
 }
 

@@ -42,8 +42,19 @@ impl Lease {
     /// - The future of its [singleton](crate::leases::LeaseRequest::singleton) has returned, so its threads and tasks should end, too.
     ///
     /// In the last three cases it is still valid, so finish the work, and release or drop the lease.
+    ///
+    /// The run of a scheduled job that gets `true` counts as interrupted. If it finishes its work all the same, end it with
+    /// [`release_with_exit_code(0)`](Self::release_with_exit_code).
     #[must_use]
     pub fn is_recalled(&self) -> bool {
+        let is_recalled = self.has_recall();
+        if is_recalled {
+            self.note_seen_recall();
+        }
+        is_recalled
+    }
+
+    fn has_recall(&self) -> bool {
         let is_stopping = self.has_grace_period && self.context.renewer.is_recalling();
         is_stopping
             || self.is_asked_back.load(Ordering::Acquire)
@@ -53,6 +64,24 @@ impl Lease {
 
     /// Resolves when [`is_recalled`](Self::is_recalled) becomes true. Cancel-safe; any number of tasks may wait.
     pub async fn recalled(&self) {
+        self.wait_for_recall().await;
+        self.note_seen_recall();
+    }
+
+    fn note_seen_recall(&self) {
+        if let Some(run) = &self.run {
+            run.has_seen_recall.store(true, Ordering::Release);
+        }
+    }
+
+    /// Whether it is the run of a job, and has been told to stop.
+    pub(super) fn has_seen_recall(&self) -> bool {
+        self.run.as_ref().is_some_and(|run| run.has_seen_recall.load(Ordering::Acquire))
+    }
+
+    /// As [`recalled`](Self::recalled), but the program learns nothing by it. Only for the parts of this project.
+    #[doc(hidden)]
+    pub async fn wait_for_recall(&self) {
         let stop = async {
             if self.has_grace_period { self.context.renewer.wait_for_recall().await } else { pending().await }
         };

@@ -83,6 +83,16 @@ pub(crate) trait Requester: Send + Sync + 'static {
     /// The present cluster. [`ClusterId::NONE`] before the first one.
     fn cluster_id(&self) -> ClusterId;
 
+    /// Waits while [`timing`](Self::timing) is only a guess, because a client still looks for its first cluster. Cancel-safe.
+    fn wait_for_timing(&self) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::ready(()))
+    }
+
+    /// See [`ClusterHandle::allows_rollout`](super::ClusterHandle::allows_rollout).
+    fn allows_rollout(&self) -> bool {
+        true
+    }
+
     /// Why the agent or client sends nothing any more. `None` while it runs, and while it releases its leases.
     fn stop_reason(&self) -> Option<String> {
         None

@@ -1,21 +1,16 @@
-//! [`LeaseRequest::singleton`]: work in the background that runs in one process at a time, and the wait for the end of the program.
+//! [`LeaseRequest::singleton`]: work in the background that runs in one process at a time.
 
-use std::{
-    fmt::Debug,
-    panic::AssertUnwindSafe,
-    sync::{Arc, Mutex},
-};
+use std::{fmt::Debug, panic::AssertUnwindSafe, sync::Arc};
 
 use futures_util::FutureExt as _;
-use tokio::sync::Notify;
 
 use super::{
-    ClusterHandle, Error, Lease, LeaseContext, LeaseRequest, WorkResult,
-    terms::{self, Ended, GRACE_PERIOD, TermEnd, Terms},
+    Lease, LeaseRequest, WorkResult,
+    terms::{GRACE_PERIOD, Terms},
 };
 use crate::{
-    error::{AcquireError, StartError},
-    runtime::{self, BoxFuture, Spawner, lock},
+    error::AcquireError,
+    runtime::{LoopState, Spawner},
     types::Name,
 };
 
@@ -49,7 +44,11 @@ impl LeaseRequest {
     /// | the agent or client stops | the stop recalls the lease, and waits for the work |
     /// | the cluster refuses the request for good | the loop logs that and ends, and so does [`wait`](crate::ClusterHandle::wait) |
     ///
-    /// With `cron`, the work runs once in each slot of the schedule instead, and should return when it is done.
+    /// The loop asks for no new term while a clone of the last lease lives. Unless it yields, at least a second lies between the starts
+    /// of two terms.
+    ///
+    /// With `cron`, the work runs once in each slot of the schedule instead, and should return when it is done. A run that has seen its
+    /// recall before it returns was interrupted, and counts as failed.
     ///
     /// Except after a yield, each wait for the work takes at most the [grace period](Self::grace_period), here 10 s by default. Then the
     /// future is dropped, and the lease is [left to expire](Lease::leave_to_expire). After a loss, work with a
@@ -70,18 +69,21 @@ impl LeaseRequest {
         let request = self.grace_period(grace_period);
 
         spawner.spawn(async move {
-            let mut terms = Terms::default();
+            let (context, mut terms) = (&request.context, Terms::default());
+            request.report(LoopState::Begins);
             loop {
-                let lease = match terms.next(&request).await {
-                    Ok(lease) => lease,
-                    Err(error) => return request.context.give_up(&name, error.into()),
-                };
-                let (name, work) = (&name, &mut work);
-                let attempt = move |lease| run_and_log(name, move || work(lease));
-                terms.end(match terms::serve(lease, |lease| lease, grace_period, attempt).await {
-                    Ended { output: Some(Err(Failed)), .. } => TermEnd::Failed,
-                    Ended { end, .. } => end,
-                });
+                match terms.next(&request).await {
+                    Ok(lease) => {
+                        let (name, work) = (&name, &mut work);
+                        let attempt = move |lease| run_and_log(name, move || work(lease));
+                        terms.serve(lease, |lease| lease, grace_period, attempt).await;
+                    }
+                    Err(_) if context.is_stop_called_off().await => {}
+                    Err(error) => {
+                        request.report(LoopState::EndsWait);
+                        return context.give_up(&name, error.into());
+                    }
+                }
             }
         });
         Ok(())
@@ -114,54 +116,4 @@ where
         Err(_) => tracing::error!(%name, "the work under a lease has panicked"),
     }
     Err(Failed)
-}
-
-/// The first error that has ended work in the background, until `wait` takes it.
-#[derive(Default)]
-pub(super) struct Refusal {
-    error: Mutex<Option<Error>>,
-    has_come: Notify,
-}
-
-impl LeaseContext {
-    /// Reports that the work in the background under this name can't go on.
-    pub(super) fn give_up(&self, name: &Name, error: Error) {
-        // The program has asked for a stop.
-        if self.renewer.is_recalling() {
-            return;
-        }
-
-        tracing::error!(%name, %error, "this process can't get the lease, and does no more work under it");
-        lock(&self.refusal.error).get_or_insert(error);
-        self.refusal.has_come.notify_one();
-    }
-}
-
-impl ClusterHandle {
-    /// Waits for SIGTERM or Ctrl-C, and then [closes](Self::close) the agent or client. It is the end of a program whose work runs in
-    /// [singletons](crate::leases::LeaseRequest::singleton) or shards. It also returns when another task closes it.
-    ///
-    /// From this call on, those signals don't end the process. A program that handles them itself calls `close` instead.
-    ///
-    /// # Errors
-    /// The refusal that has ended a singleton or a shard worker, or [`StartError::StoppedItself`] with the reason why the agent has
-    /// [stopped](crate::Agent::stopped). It is closed then, too.
-    pub async fn wait(&self) -> Result<(), Error> {
-        let result = match runtime::select2(self.wait_for_end(), self.requester().agent_stopped()).await {
-            runtime::Either::First(result) => result,
-            runtime::Either::Second(reason) => Err(StartError::StoppedItself { reason }.into()),
-        };
-        self.close().await;
-        result
-    }
-
-    /// Resolves at SIGTERM or Ctrl-C, when a stop begins, or with the error that has ended work in the background.
-    fn wait_for_end(&self) -> BoxFuture<'_, Result<(), Error>> {
-        let LeaseContext { refusal, renewer, .. } = &*self.context;
-        Box::pin(async move {
-            let asked = runtime::select2(runtime::termination_signal(), renewer.wait_for_recall());
-            runtime::select2(refusal.has_come.notified(), asked).await;
-            lock(&refusal.error).take().map_or(Ok(()), Err)
-        })
-    }
 }

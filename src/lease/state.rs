@@ -66,6 +66,8 @@ struct Observers {
     yielding: OnceLock<Arc<Yielding>>,
     /// See [`LeaseState::guard`].
     has_dropped_work: AtomicBool,
+    /// Whether the work of a loop runs under the lease. Its end also notifies `ended`.
+    has_work: AtomicBool,
 }
 
 impl LeaseState {
@@ -289,6 +291,35 @@ impl LeaseState {
             .observers
             .as_ref()
             .is_some_and(|observers| observers.has_dropped_work.load(Ordering::Relaxed))
+    }
+
+    pub(super) fn begin_work(&self) {
+        self.lock().observers.get_or_insert_default().has_work.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn end_work(&self) {
+        if let Some(observers) = &self.lock().observers
+            && observers.has_work.swap(false, Ordering::Relaxed)
+        {
+            observers.ended.notify_waiters();
+        }
+    }
+
+    /// Whether the work of a loop still runs under the lease, even if that has ended.
+    pub(super) fn has_work(&self) -> bool {
+        self.lock().observers.as_ref().is_some_and(|observers| observers.has_work.load(Ordering::Relaxed))
+    }
+
+    /// Resolves when [`has_work`](Self::has_work) is false. Cancel-safe.
+    pub(super) async fn work_ended(&self) {
+        while let Some(observers) = { self.lock().observers.clone() } {
+            // Created before the check, so that an end after the check notifies it.
+            let ended = observers.ended.notified();
+            if !self.has_work() {
+                return;
+            }
+            ended.await;
+        }
     }
 
     /// Reads the clock for `expiry`, whose lock is held. A reading that was made before the lock could be smaller

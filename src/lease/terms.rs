@@ -1,19 +1,19 @@
 //! The loop that takes a lease again and again. A *term* lasts from one grant to its release.
 //!
-//! Singletons, elections and shards use it, and so do the Python package and `leasehold run --loop`. [`Terms`] decides when to ask
-//! again. [`serve`] runs a future for one term; a thread of Python and a command have their own rules for that.
+//! Singletons, elections and shards use it, and so do the Python package and `leasehold run --loop`. [`Terms`] decides how a
+//! term has ended, and when to ask again (rule L14). [`Terms::serve`] runs a future for one term; a thread of Python and a command have their own rules for that.
 //!
 //! No future can stop a thread, or see its end. So the work owns the lease in an `Arc`, and it has ended when all clones are dropped.
 
-use std::{mem::DropGuard, pin::pin, sync::Arc, time::Duration};
+use std::{future::pending, mem::DropGuard, pin::pin, sync::Arc, time::Duration};
 
 #[cfg(feature = "cron")]
 use super::job::SlotLoop;
-use super::{Lease, LeaseRequest, WorkResult};
+use super::{Lease, LeaseRequest, LeaseState, NO_EXIT_CODE, WorkResult};
 use crate::{
     error::AcquireError,
-    expiry::holder::LeaseLost,
-    runtime::{self, BoxFuture, Either, Stopwatch},
+    expiry::holder::{LeaseLost, LossReason},
+    runtime::{self, BoxFuture, Either, LoopState, Stopwatch},
     types::limits::TTL_MAX,
 };
 
@@ -21,7 +21,8 @@ use crate::{
 pub(super) const GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// The pause after an acquire has failed for a reason that may pass.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// The pause after work that has ended by itself. It lets another replica take over.
+/// The pause after work that has ended by itself. It lets another replica take over. Also the least time between the starts of two
+/// terms, so that no loop spins.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// How often to look whether the work has dropped its clones.
@@ -30,18 +31,48 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(10);
 /// Why the work of a term has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TermEnd {
-    /// The lease was lost or recalled.
+    /// The lease was lost, or has yielded, or the run of a job has stopped at its recall.
     Recalled,
-    /// The work has returned unasked.
+    /// The work has finished.
     Returned,
     /// The work has failed.
     Failed,
 }
 
 impl TermEnd {
-    /// For work that has just returned without an error. A stop's recall doesn't count: within its grace period, the work has finished.
-    pub fn at_return(lease: &Lease) -> Self {
-        if lease.check().is_ok() && !lease.is_yielding() { Self::Returned } else { Self::Recalled }
+    /// For work that has just ended, with or without an error.
+    pub fn of(lease: &Lease, has_error: bool) -> Self {
+        let loss = lease.check().err().map(|lost| lost.reason);
+        let is_released = loss == Some(LossReason::Released) && lease.exit_code() != NO_EXIT_CODE;
+
+        // The cluster has recorded this result, whatever the work did afterwards.
+        if is_released && lease.exit_code() != 0 {
+            return Self::Failed;
+        }
+        if is_released && lease.run.is_some() {
+            return Self::Returned;
+        }
+
+        if has_error {
+            return Self::Failed;
+        }
+
+        // A recall that the work hasn't seen has cut nothing short.
+        let is_lost = loss.is_some() && !is_released;
+        if is_lost || lease.is_yielding() || lease.has_seen_recall() {
+            Self::Recalled
+        } else {
+            Self::Returned
+        }
+    }
+
+    /// The exit code for the release. An interrupted run has none.
+    pub fn exit_code(self) -> Option<i32> {
+        match self {
+            Self::Recalled => None,
+            Self::Returned => Some(0),
+            Self::Failed => Some(1),
+        }
     }
 }
 
@@ -50,6 +81,8 @@ impl TermEnd {
 pub struct Terms {
     /// Since the last grant.
     term: Option<Stopwatch>,
+    /// The lease of that grant.
+    lease: Option<Arc<LeaseState>>,
     /// The pause before the next request.
     pause: Duration,
     /// The pause after the last failure. Zero if the work has succeeded or lasted since.
@@ -66,34 +99,58 @@ impl Terms {
     /// [`AcquireError`] if the request fails for good.
     pub fn next<'a>(&'a mut self, request: &'a LeaseRequest) -> BoxFuture<'a, Result<Lease, AcquireError>> {
         Box::pin(async move {
+            // Two terms of one process would share its files and connections, and no lease keeps them apart.
+            if let Some(lease) = &self.lease {
+                runtime::select2(lease.work_ended(), request.context.renewer.wait_for_recall()).await;
+            }
+
+            request.report(LoopState::Asks);
             #[cfg(feature = "cron")]
-            if let Some(lease) = self.next_slot(request).await? {
-                self.term = Some(Stopwatch::start());
-                return Ok(lease);
-            }
+            let lease = match self.next_slot(request).await? {
+                Some(lease) => lease,
+                None => self.next_turn(request).await?,
+            };
+            #[cfg(not(feature = "cron"))]
+            let lease = self.next_turn(request).await?;
 
-            loop {
-                // A stop ends the pause. The acquire then fails.
-                if !self.pause.is_zero() {
-                    let _ = runtime::timeout(self.pause, request.context.renewer.wait_for_recall()).await;
-                }
-
-                // Otherwise a program that hangs would get the lease again after each loss.
-                request.context.renewer.wait_for_host().await;
-                match request.clone().acquire().await {
-                    Ok(lease) => {
-                        (self.term, self.pause) = (Some(Stopwatch::start()), Duration::ZERO);
-                        return Ok(lease);
-                    }
-                    Err(error) if !error.is_retryable() => return Err(error),
-                    Err(error @ (AcquireError::Unavailable { .. } | AcquireError::Unknown { .. })) => {
-                        runtime::log_limited!(warn, %error, "a lease was not acquired; asking again");
-                    }
-                    Err(error) => tracing::debug!(%error, "a lease was not acquired; asking again"),
-                }
-                self.pause = RETRY_PAUSE;
-            }
+            request.report(LoopState::Works);
+            (self.term, self.lease) = (Some(Stopwatch::start()), Some(lease.state.clone()));
+            Ok(lease)
         })
+    }
+
+    /// For a request without a schedule.
+    async fn next_turn(&mut self, request: &LeaseRequest) -> Result<Lease, AcquireError> {
+        // Holders that yield may take turns faster: their waiters set the pace.
+        let mut pause = self.pause;
+        if let (Some(term), None) = (self.term, &request.yield_to) {
+            pause = pause.max(PAUSE_MIN.saturating_sub(term.elapsed()));
+        }
+
+        // A stop ends each pause. The acquire then fails.
+        let renewer = &request.context.renewer;
+        if !pause.is_zero() {
+            request.report(LoopState::Pauses(pause));
+            let _ = runtime::timeout(pause, renewer.wait_for_recall()).await;
+            request.report(LoopState::Asks);
+        }
+
+        loop {
+            // Otherwise a program that hangs would get the lease again after each loss.
+            renewer.wait_for_host().await;
+            match request.clone().acquire().await {
+                Ok(lease) => {
+                    self.pause = Duration::ZERO;
+                    return Ok(lease);
+                }
+                Err(error) if !error.is_retryable() => return Err(error),
+                Err(error @ (AcquireError::Unavailable { .. } | AcquireError::Unknown { .. })) => {
+                    runtime::log_limited!(warn, %error, "a lease was not acquired; asking again");
+                }
+                Err(error) => tracing::debug!(%error, "a lease was not acquired; asking again"),
+            }
+            let _ = runtime::timeout(RETRY_PAUSE, renewer.wait_for_recall()).await;
+        }
     }
 
     /// `None` if the request has no schedule.
@@ -110,7 +167,7 @@ impl Terms {
 
     /// Notes the end of a term. Returns the pause before the next request.
     pub fn end(&mut self, end: TermEnd) -> Duration {
-        let lasted = self.term.take().map_or(Duration::ZERO, |term| term.elapsed());
+        let lasted = self.term.map_or(Duration::ZERO, Stopwatch::elapsed);
         if end != TermEnd::Failed || lasted > PAUSE_MAX {
             self.backoff = Duration::ZERO;
         }
@@ -130,6 +187,55 @@ impl Terms {
         }
         self.pause
     }
+
+    /// Runs the work of a term, waits until it has dropped its clones, and releases the lease. Work that outlasts the grace period is
+    /// dropped, and its lease is left to expire.
+    pub(super) async fn serve<Holder, Fut>(
+        &mut self,
+        holder: Holder,
+        lease_of: fn(&Holder) -> &Lease,
+        grace_period: Duration,
+        work: impl FnOnce(Arc<Holder>) -> Fut,
+    ) -> Ended<Fut::Output>
+    where
+        Fut: Future<Output: WorkResult>,
+    {
+        let holder = Arc::new(holder);
+        lease_of(&holder).begin_work();
+        let ended = {
+            // Also if this future is dropped, so that the clones end.
+            let lease = DropGuard::new(lease_of(&holder), Lease::recall);
+            run(*lease, grace_period, work(holder.clone()), || Arc::strong_count(&holder) > 1).await
+        };
+
+        // Before the release, because this may log, and the process may end right after the release.
+        self.end(ended.end);
+        match Arc::try_unwrap(holder) {
+            Ok(holder) => release(lease_of(&holder), ended.end).await,
+            Err(in_use) => {
+                let lease = lease_of(&in_use);
+                runtime::log_limited!(
+                    warn,
+                    name = %lease.name(),
+                    "a thread or task still has the lease after the grace period; this process asks for it again when that has ended"
+                );
+                lease.leave_to_expire();
+            }
+        }
+        ended
+    }
+}
+
+impl LeaseRequest {
+    /// Tells a simulation what the loop of this request does.
+    #[cfg_attr(not(feature = "chaos"), expect(unused_variables, reason = "only a simulation listens"))]
+    pub(super) fn report(&self, state: LoopState) {
+        #[cfg(feature = "chaos")]
+        if let Ok((name, _)) = self.names.clone().check() {
+            use runtime::program_event::{ProgramEvent, emit};
+            emit(|| ProgramEvent::Loop { holder: self.context.requester.agent_name().clone(), name, state });
+        }
+    }
 }
 
 /// How the work of one term has ended.
@@ -138,46 +244,19 @@ pub(super) struct Ended<Output> {
     pub(super) output: Option<Output>,
     /// Whether the lease was valid when the work returned.
     pub(super) was_valid: bool,
-    /// How the term has ended, unless the output is an error.
     pub(super) end: TermEnd,
     /// The loss, if there was one before the release.
     pub(super) loss: Option<LeaseLost>,
 }
 
-/// Runs the work, waits until it has dropped its clones, and releases the lease. Work that outlasts the grace period is dropped, and
-/// its lease is left to expire.
-pub(super) async fn serve<Holder, Fut>(
-    holder: Holder,
-    lease_of: fn(&Holder) -> &Lease,
-    grace_period: Duration,
-    work: impl FnOnce(Arc<Holder>) -> Fut,
-) -> Ended<Fut::Output>
-where
-    Fut: Future<Output: WorkResult>,
-{
-    let holder = Arc::new(holder);
-    let ended = {
-        // Also if this future is dropped, so that the clones end.
-        let lease = DropGuard::new(lease_of(&holder), Lease::recall);
-        run(*lease, grace_period, work(holder.clone()), || Arc::strong_count(&holder) > 1).await
-    };
-
-    let has_failed = ended.output.as_ref().is_none_or(WorkResult::is_error);
-    match Arc::try_unwrap(holder) {
-        Ok(holder) => release(lease_of(&holder), has_failed).await,
-        Err(in_use) => lease_of(&in_use).leave_to_expire(),
-    }
-    ended
-}
-
-pub(super) async fn release(lease: &Lease, has_failed: bool) {
-    if let Err(error) = lease.release_with_exit_code(has_failed.into()).await {
+pub(super) async fn release(lease: &Lease, end: TermEnd) {
+    if let Err(error) = lease.release_with(end.exit_code()).await {
         tracing::info!(name = %lease.name(), %error, "the release was not confirmed; the lease ends within its ttl");
     }
 }
 
 /// Runs the work, and waits for its end or for that of the grace period.
-async fn run<Fut: Future>(
+async fn run<Fut: Future<Output: WorkResult>>(
     lease: &Lease,
     grace_period: Duration,
     work: Fut,
@@ -187,7 +266,10 @@ async fn run<Fut: Future>(
     let mut grace = pin!(async {
         // A stop counts the grace period itself, and ends the lease after it.
         let lost_in_stop = async {
-            lease.lost().await;
+            // Work that has released its lease may still wait for the answer.
+            if lease.lost().await.reason == LossReason::Released {
+                return pending().await;
+            }
             lease.context.renewer.wait_for_recall().await;
         };
         runtime::select2(runtime::sleep(grace_period.min(TTL_MAX)), lost_in_stop).await;
@@ -207,13 +289,13 @@ async fn run<Fut: Future>(
                 return Ended {
                     output: None,
                     was_valid: false,
-                    end: TermEnd::Recalled,
+                    end: TermEnd::of(lease, false),
                     loss: lease.check().err(),
                 };
             }
         },
     };
-    let end = TermEnd::at_return(lease);
+    let end = TermEnd::of(lease, output.is_error());
     let was_valid = lease.check().is_ok();
     let has_yielded = lease.is_yielding();
     drop(work);

@@ -188,8 +188,7 @@ impl Lease {
             needs_release: AtomicBool::new(false),
             exit_code: AtomicI32::new(0),
             is_asked_back: self.is_asked_back.load(Ordering::Acquire).into(),
-            #[cfg(feature = "cron")]
-            slot: self.slot.clone(),
+            run: None,
             has_grace_period: self.has_grace_period,
             may_yield: false,
         }

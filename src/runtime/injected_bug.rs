@@ -203,6 +203,8 @@ mod switch {
         LivingWillExecuted,
         /// An executor ends the leases of the node that has written a will, instead of the lease ids in it.
         WillNamesNode,
+        /// A client that starts before its cluster gives up the search after its first attempt.
+        ClientLooksOnce,
     }
 
     thread_local! {

@@ -17,8 +17,9 @@
 //! | `foreign.rs` | runs a future of the program, which may block or panic |
 //! | `kill_timer.rs` | the timer with which a watchdog kills this process |
 //! | `log_limit.rs` | keeps an event that repeats from flooding the log |
+//! | `loop_state.rs` | what a loop tells a simulation |
 //! | `race.rs` | a wait for the first of three or more things, with named outcomes |
-//! | `signals.rs` | the signals that ask a program to end |
+//! | `signals.rs` | the signals that ask a program to end, and its exit |
 //! | `task_output.rs` | the handle of a task, which keeps the type of its output from tokio |
 //! | `tasks.rs` | the tasks of one agent or client |
 //! | `turns.rs` | lets other tasks pass work that is heavy on the processor |
@@ -52,6 +53,7 @@ pub(crate) mod injected_bug;
 mod kill_timer;
 pub(crate) mod locked_file;
 mod log_limit;
+mod loop_state;
 pub(crate) mod paths;
 #[cfg(all(feature = "chaos", feature = "test-support"))]
 #[path = "tests/paused_clock.rs"]
@@ -82,8 +84,9 @@ pub(crate) use self::{
     host::{Host, HostSettings, is_on_own_thread},
     kill_timer::{Alarm, KillTimer},
     log_limit::{LogLimit, SummedLog, log_limited},
+    loop_state::LoopState,
     recent_delay::RecentDelay,
-    signals::termination_signal,
+    signals::{exit_process, termination_signal},
     stopwatch::Stopwatch,
     tasks::Tasks,
 };

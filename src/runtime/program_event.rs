@@ -10,8 +10,8 @@ use std::{
     time::Duration,
 };
 
-use super::guarded_work::WorkWaker;
-use crate::types::{LeaseId, Name, NodeId};
+use super::{LoopState, guarded_work::WorkWaker};
+use crate::types::{AgentName, LeaseId, Name, NodeId};
 
 /// Stands for a lease. No other lease has the same address while this exists.
 pub(crate) type LeaseIdentity = Weak<dyn Send + Sync>;
@@ -26,6 +26,8 @@ pub(crate) enum ProgramEvent {
     Granted(Name),
     /// It gets the lease for the slot of a scheduled job that begins at this time.
     RunBegan { name: Name, id: LeaseId, slot_unix_ms: u64, retry_failed: bool },
+    /// Its loop for this name has a new state.
+    Loop { holder: AgentName, name: Name, state: LoopState },
     /// It sends a renewal, and needs the true time for [`Renewed`](Self::Renewed).
     Renewing(Arc<OnceLock<Duration>>),
     /// The cluster has confirmed the renewal of a lease or waiter that was sent at this true time.
@@ -44,6 +46,8 @@ pub(crate) enum ProgramEvent {
     Called(SimCall),
     /// It is a task of tokio, and has reached an await or its end.
     TokioTaskPolled,
+    /// It ends its process.
+    Exited,
     /// Its process has ended.
     ProcessEnded,
 }

@@ -1,4 +1,4 @@
-//! The signals that ask a program to end. The library handles them only in `wait`, so that a web server keeps its own.
+//! The signals that ask a program to end, and its exit. The library uses them only in `wait`, so that a web server keeps its own.
 
 use std::{future::pending, io};
 
@@ -13,6 +13,23 @@ pub(crate) async fn termination_signal() {
         tracing::warn!(%error, "signals can't be handled, so they end this process at once");
         pending().await
     }
+}
+
+/// Ends the process with exit code 1. Returns only in the script of a simulation, which has no process.
+pub(crate) async fn exit_process() {
+    #[cfg(feature = "chaos")]
+    let machine = super::simulation::current().map(|simulation| simulation.process().machine);
+    #[cfg(feature = "chaos")]
+    match machine {
+        None => {}
+        Some(0) => return,
+        Some(_) => {
+            super::program_event::emit(|| super::program_event::ProgramEvent::Exited);
+            return pending().await;
+        }
+    }
+
+    std::process::exit(1)
 }
 
 async fn next_signal() -> io::Result<()> {

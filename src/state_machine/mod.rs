@@ -26,7 +26,7 @@
 //!
 //! # How this module supports the guarantees
 //!
-//! ARCHITECTURE.md defines the rules L1 to L13.
+//! ARCHITECTURE.md defines the rules L1 to L14.
 //!
 //! - **L1, one holder.** A name is covered by one exclusive lease, or by several leases that are compatible with each
 //!   other. A lease makes room for an incompatible one only after its holder has stopped using it: after

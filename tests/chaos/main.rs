@@ -14,6 +14,7 @@
 //! | `fleet/` | agents that discover each other form a cluster, which grows and shrinks |
 //! | `mixed_releases.rs` | agents are upgraded while the cluster runs, and go back |
 //! | `schedules.rs` | each slot of a schedule runs once, with outages, new clusters and wrong clocks |
+//! | `loops.rs` | loops work whenever the cluster grants, in any order of starts |
 //! | `shards.rs` | each shard has one owner, and the workers get equal shares |
 //! | `loss_before_grant.rs` | a holder is told of its loss before the next grant |
 //! | `cancellation.rs` | an error promises that nothing is held only when that is certain |
@@ -80,6 +81,7 @@ mod kept_leases;
 mod lasting;
 mod leadership;
 mod linearizability;
+mod loops;
 mod loss_before_grant;
 mod many_agents;
 mod membership;

@@ -206,3 +206,181 @@ fn shards_that_end_with_their_process_are_free_after_its_restart() {
     };
     Sim::builder().agents(3).run(script).unwrap();
 }
+
+#[test]
+fn work_that_gives_its_lease_back_or_loses_it_gets_one_term_a_second() {
+    for is_revoked in [false, true] {
+        let script = async |sim: Sim| {
+            let (agent, begun) = (sim.ready(0).await, Begun::default());
+            let (noted, revoker) = (begun.clone(), agent.clone());
+            let work = move |lease: Arc<Lease>| {
+                noted.note(0);
+                let revoker = revoker.clone();
+                async move {
+                    if is_revoked {
+                        revoker.revoke("poll", "a test").await.unwrap();
+                        lease.lost().await;
+                    }
+                    lease.release_shared().await.map(drop)
+                }
+            };
+            sim.spawn_on(0, async move { agent.lease("poll").singleton(work) }).await.unwrap().unwrap();
+
+            begun.wait_for(&sim, 1).await;
+            let waited = begun.wait_for(&sim, 6).await;
+            assert!((4_990 * MS..6 * S).contains(&waited), "{waited:?}");
+        };
+        Sim::builder().agents(1).run(script).unwrap();
+    }
+}
+
+/// Where work leaves a clone of its lease or shard, as a blocked thread would.
+type Clones = Arc<Mutex<Vec<Arc<dyn Send + Sync>>>>;
+
+/// Starts a singleton, or a worker with one shard. Returns the name of the lease.
+async fn start_blocked_work(
+    sim: &Sim,
+    machine: usize,
+    is_shard: bool,
+    begun: &Begun,
+    clones: &Clones,
+) -> &'static str {
+    let (agent, begun, clones) = (sim.ready(machine).await, begun.clone(), clones.clone());
+    let block = move |clone: Arc<dyn Send + Sync>| {
+        begun.note(machine);
+        clones.lock().unwrap().push(clone);
+        std::future::pending::<()>()
+    };
+    let start = async move {
+        if is_shard {
+            // Nothing drops the future of a shard, so this one ends by itself.
+            let work = move |shard: Arc<Shard>| {
+                drop(block(shard.clone()));
+                async move { shard.recalled().await }
+            };
+            agent.shards("orders", 1).start(work).unwrap();
+            "orders/shards/0"
+        } else {
+            agent.lease("relay").singleton(move |lease| block(lease)).unwrap();
+            "relay"
+        }
+    };
+    sim.spawn_on(machine, start).await.unwrap()
+}
+
+#[test]
+fn no_new_term_begins_while_the_last_one_runs() {
+    for is_shard in [false, true] {
+        let script = async |sim: Sim| {
+            let (begun, clones) = (Begun::default(), Clones::default());
+            let name = start_blocked_work(&sim, 0, is_shard, &begun, &clones).await;
+            begun.wait_for(&sim, 1).await;
+
+            sim.ready(0).await.revoke(name, "a test").await.unwrap();
+            sim.sleep(60 * S).await;
+            assert_eq!(begun.terms().len(), 1, "{name}");
+
+            let ended = std::mem::take(&mut *clones.lock().unwrap());
+            sim.spawn_on(0, async move { drop(ended) }).await.unwrap();
+            assert!(begun.wait_for(&sim, 2).await < 2 * S, "{name}");
+        };
+        Sim::builder().agents(1).run(script).unwrap();
+    }
+}
+
+#[test]
+fn wait_ends_the_process_before_the_successor_of_blocked_work_begins() {
+    for (is_shard, is_closed_elsewhere) in [(false, false), (true, false), (false, true)] {
+        let script = async |sim: Sim| {
+            (0..3).for_each(|agent| sim.configure(agent, |builder| builder.ttl_max(10 * S)));
+            (0..3).for_each(|agent| sim.nemesis(NemesisOp::Restart(agent)));
+            let leader = find_leader(&sim).await;
+            let (holder, begun, clones) = ((leader + 1) % 3, Begun::default(), Clones::default());
+            let name = start_blocked_work(&sim, holder, is_shard, &begun, &clones).await;
+            begun.wait_for(&sim, 1).await;
+
+            // A simulation has no signals, so a refusal ends the wait.
+            let agent = sim.ready(holder).await;
+            let program = sim.spawn_on(holder, async move {
+                if is_closed_elsewhere {
+                    return join(agent.wait(), agent.shutdown()).await.0;
+                }
+                agent.lease("refused").ttl(60 * S).singleton(async |_| {}).unwrap();
+                agent.wait().await
+            });
+
+            let _next = sim.ready(leader).await.acquire(name).await.unwrap();
+            assert_eq!(sim.has_process(holder), is_closed_elsewhere, "{name}");
+            assert_eq!(program.await.is_ok(), is_closed_elsewhere, "{name}");
+        };
+        Sim::builder().agents(3).start_no_agents().run(script).unwrap();
+    }
+}
+
+#[test]
+fn loop_goes_on_if_its_agent_cannot_leave() {
+    let script = async |sim: Sim| {
+        let (begun, may_end) = (Begun::default(), Arc::new(Semaphore::new(1)));
+        start_relay(&sim, 0, &begun, &may_end).await;
+        begun.wait_for(&sim, 1).await;
+
+        sim.nemesis(NemesisOp::Isolate(0));
+        let agent = sim.ready(0).await;
+        assert!(sim.spawn_on(0, async move { agent.leave().await }).await.unwrap().is_err());
+        sim.nemesis(NemesisOp::Rejoin(0));
+        begun.wait_for(&sim, 2).await;
+    };
+    Sim::builder().agents(3).run(script).unwrap();
+}
+
+/// How the run of a job ends during a stop.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Ending {
+    ReturnsAtRecall,
+    ReleasesAtRecall,
+    ReleasesWithZeroAtRecall,
+    FinishesUnaware,
+}
+
+#[test]
+fn run_that_has_seen_its_recall_is_repeated_unless_it_gives_an_exit_code() {
+    use Ending::*;
+    for ending in [ReturnsAtRecall, ReleasesAtRecall, ReleasesWithZeroAtRecall, FinishesUnaware] {
+        let script = async |sim: Sim| {
+            let (leader, log) = (find_leader(&sim).await, RecordedLog::start());
+            let (holder, begun) = ((leader + 1) % 3, Begun::default());
+            let (agent, noted, is_done) =
+                (sim.ready(holder).await, begun.clone(), Arc::new(Semaphore::new(0)));
+            let finish = is_done.clone();
+            let work = move |lease: Arc<Lease>| {
+                noted.note(holder);
+                let is_done = is_done.clone();
+                async move {
+                    if ending == FinishesUnaware {
+                        return drop(is_done.acquire().await);
+                    }
+                    lease.recalled().await;
+                    match ending {
+                        ReleasesAtRecall => drop(lease.release_shared().await),
+                        ReleasesWithZeroAtRecall => drop(lease.release_with_exit_code(0).await),
+                        _ => {}
+                    }
+                }
+            };
+            let request = agent.lease("invoices").cron("*/30 * * * * *");
+            sim.spawn_on(holder, async move { request.singleton(work) }).await.unwrap().unwrap();
+            begun.wait_for(&sim, 1).await;
+
+            let stop = sim.spawn_on(holder, async move { agent.shutdown().await });
+            sim.sleep(S).await;
+            finish.add_permits(1);
+            stop.await.unwrap();
+
+            let was_interrupted = matches!(ending, ReturnsAtRecall | ReleasesAtRecall);
+            let retry = sim.ready(leader).await.lease("invoices").cron("*/30 * * * * *").retry_failed();
+            assert_eq!(retry.acquire().await.is_ok(), was_interrupted, "{ending:?}");
+            assert_eq!(log.take("was interrupted").len(), usize::from(was_interrupted), "{ending:?}");
+        };
+        Sim::builder().agents(3).run(script).unwrap();
+    }
+}

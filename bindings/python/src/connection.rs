@@ -7,6 +7,7 @@ use std::{
         Arc, Mutex,
         atomic::{AtomicU64, Ordering},
     },
+    time::Duration,
 };
 
 use leasehold::{
@@ -23,6 +24,9 @@ use crate::{
     permit_waits::PermitWaits,
     process::{Process, lock, pause_at_exit},
 };
+
+/// How often a loop looks whether its agent still tries to leave.
+const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Clone)]
 pub(crate) enum AgentOrClient {
@@ -114,6 +118,20 @@ impl Connection {
                 .help("start it again"),
             None => Diagnostic::of("the client was closed, so the call had no effect").help("connect again"),
         }))
+    }
+
+    /// Waits for the outcome of a stop that is under way. False if the agent goes on, because it can't leave its cluster.
+    pub(crate) async fn stops_for_good(&self) -> bool {
+        let Some(agent) = self.agent() else { return true };
+        loop {
+            #[expect(clippy::disallowed_methods, reason = "decides only when a loop asks again")]
+            if tokio::time::timeout(LOOK_INTERVAL, self.until_closed(agent.stopped())).await.is_ok() {
+                return true;
+            }
+            if !self.is_closing() {
+                return false;
+            }
+        }
     }
 
     /// The result of the future, or `None` after a close. The stop itself may wait for a block that waits for this future.

@@ -1,6 +1,6 @@
 //! [`Handle`]: the calls of an agent or a client.
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{pin::pin, time::Duration};
 
 use futures_util::FutureExt as _;
 use leasehold::{
@@ -8,7 +8,6 @@ use leasehold::{
     diagnostics::Diagnostic,
     errors::ReadError,
     leases::{HolderInfo, LeaseRequest, Mode, Name, WaiterInfo, Waiters},
-    loops::{self, TermEnd},
     members::MemberReport,
 };
 use pyo3::{exceptions::PyValueError, prelude::*};
@@ -24,13 +23,14 @@ use crate::{
     process::{Process, ProcessBound},
     reports::{HolderFields, MemberFields, NameFields, WaiterFields},
     shards::{JoinOptions, ShardWorker},
+    terms::Terms,
     waiter_tests::WaiterTests,
     watch::{Observer, Watch},
 };
 
-#[derive(FromPyObject)]
+#[derive(Clone, FromPyObject)]
 #[pyo3(from_item_all)]
-struct AcquireOptions {
+pub(crate) struct AcquireOptions {
     ttl: Option<f64>,
     metadata: Vec<u8>,
     shared: bool,
@@ -50,7 +50,7 @@ struct AcquireOptions {
 }
 
 impl AcquireOptions {
-    fn request(
+    pub(crate) fn request(
         self,
         connection: &Connection,
         names: &Names,
@@ -106,26 +106,6 @@ impl AcquireOptions {
     }
 }
 
-/// What a singleton remembers between its terms.
-#[pyclass(frozen, from_py_object, module = "leasehold._native")]
-#[derive(Clone, Default)]
-pub(crate) struct Terms(Arc<tokio::sync::Mutex<loops::Terms>>);
-
-#[pymethods]
-impl Terms {
-    /// No acquire is under way then, so nobody has the lock.
-    fn end(&self, has_failed: bool, was_recalled: bool) {
-        let end = match (has_failed, was_recalled) {
-            (true, _) => TermEnd::Failed,
-            (false, true) => TermEnd::Recalled,
-            (false, false) => TermEnd::Returned,
-        };
-        if let Ok(mut terms) = self.0.try_lock() {
-            terms.end(end);
-        }
-    }
-}
-
 /// An agent or client that Python uses.
 #[pyclass(frozen, module = "leasehold._native")]
 pub(crate) struct Handle {
@@ -157,7 +137,6 @@ impl Handle {
     }
 
     /// Acquires a lease. With `wait`, joins the queue if the name is not free.
-    #[expect(clippy::too_many_arguments, reason = "they are those of the call in Python")]
     fn acquire(
         &self,
         py: Python<'_>,
@@ -166,7 +145,6 @@ impl Handle {
         timeout: Option<f64>,
         options: AcquireOptions,
         own_leases: Option<OwnLeases>,
-        terms: Option<Terms>,
     ) -> PyResult<Call> {
         let connection = self.open_connection(py)?;
         let (mut request, mode, waiter_tests) = options.request(&connection, &names)?;
@@ -178,9 +156,6 @@ impl Handle {
         Call::start(py, async move {
             let too_late = end_of_lookup(timeout);
             let acquire = pin!(async {
-                if let Some(terms) = terms {
-                    return Ok(terms.0.lock().await.next(&request).await?);
-                }
                 match own_leases {
                     Some(own_leases) => own_leases.acquire(&connection, request, wait, timeout).await,
                     None if wait => request.acquire().await.map_err(Failure::from),
@@ -195,11 +170,9 @@ impl Handle {
         })
     }
 
-    /// Checks the options of a singleton.
+    /// The leases of a singleton. Checks its options.
     fn terms(&self, py: Python<'_>, names: Names, options: AcquireOptions) -> PyResult<Terms> {
-        let (request, ..) = options.request(&self.open_connection(py)?, &names)?;
-        request.check().map_err(|error| Failure::from(error).into_python(py))?;
-        Ok(Terms::default())
+        Terms::new(py, self.open_connection(py)?, names, options)
     }
 
     /// Waits for a close. Fails if an agent stops itself before.

@@ -17,7 +17,7 @@ use leasehold::{
     diagnostics::Diagnostic,
     errors::{LossReason, TransferError},
     leases::{Name, TransferTo},
-    loops::TermEnd,
+    loops,
     members::AgentName,
     select::{Either, select2},
     shards::Shard,
@@ -33,11 +33,17 @@ use crate::{
     handle::duration,
     process::{ProcessBound, lock},
     reports::WaiterFields,
+    terms::TermEnd,
     waiter_tests::WaiterTests,
 };
 
 /// The exit code of work that has failed.
-pub(crate) const FAILED: i32 = 1;
+pub(crate) const FAILED: Option<i32> = Some(1);
+
+/// Without an exit code, the library decides.
+fn is_failure(exit_code: Option<i32>) -> bool {
+    exit_code.is_some_and(|code| code != 0)
+}
 
 #[pyclass(frozen, module = "leasehold._native")]
 pub(crate) struct Lease {
@@ -160,7 +166,7 @@ impl Shared {
     }
 
     /// See [`Lease::release`].
-    pub(crate) fn release(self: Arc<Self>, py: Python<'_>, exit_code: i32) -> PyResult<Call> {
+    pub(crate) fn release(self: Arc<Self>, py: Python<'_>, exit_code: Option<i32>) -> PyResult<Call> {
         self.is_given_up.store(true, Ordering::Release);
         Call::begin_here(py, async move {
             // The end of its block was the release, and releasing again does nothing.
@@ -170,8 +176,9 @@ impl Shared {
 
             self.connection.closable().remove(&self);
             let _transfer = self.transfer.lock().await;
-            let exit_code = if self.stopped.initialized() && exit_code == 0 { FAILED } else { exit_code };
-            let released = self.lease().release_with_exit_code(exit_code).await;
+            let exit_code =
+                if self.stopped.initialized() && !is_failure(exit_code) { FAILED } else { exit_code };
+            let released = self.lease().release_with(exit_code).await;
             self.check_not_stopped()?;
             match (released, self.lease().check()) {
                 // More important than a missing answer: the work was not protected until its end.
@@ -187,7 +194,7 @@ impl Shared {
 
     /// After an exception, the calls are the block's own work, which keeps the name for as long as it takes. After a normal end they
     /// may belong to a task that is meant to run for ever.
-    async fn release_after_threads(&self, exit_code: i32, has_raised: bool, patience: Duration) {
+    async fn release_after_threads(&self, exit_code: Option<i32>, has_raised: bool, patience: Duration) {
         let mut threads = self.threads.subscribe();
         let mut ended = pin!(async { drop(threads.wait_for(|count| *count == 0).await) });
 
@@ -209,7 +216,7 @@ impl Shared {
         // Nobody waits for this release. Without an answer, it goes on in the background.
         self.connection.closable().remove(self);
         let _transfer = self.transfer.lock().await;
-        let _unconfirmed = self.lease().release_with_exit_code(exit_code).await;
+        let _unconfirmed = self.lease().release_with(exit_code).await;
     }
 
     /// Waits for an event of the library's lease, or until the lease is stopped. A transfer ends that lease for a moment, so the wait
@@ -276,6 +283,10 @@ impl Lease {
                 connection,
             })),
         }
+    }
+
+    pub(crate) fn is_job(&self) -> bool {
+        self.slot.is_some()
     }
 
     /// Whether threads of its block keep the name.
@@ -350,17 +361,17 @@ impl Lease {
     }
 
     /// As `release`. But while threads of the block run, it only stops the lease, and returns at once. The name and the watchdog
-    /// stay until those threads have ended; with the exit code 0, for at most `patience` seconds.
-    fn end_block(&self, py: Python<'_>, exit_code: i32, patience: f64) -> PyResult<Call> {
+    /// stay until those threads have ended; without a failure, for at most `patience` seconds.
+    fn end_block(&self, py: Python<'_>, exit_code: Option<i32>, patience: f64) -> PyResult<Call> {
         let shared = self.shared(py)?.clone();
         let patience = duration(patience)?;
         if !shared.has_threads() || shared.is_given_up.swap(true, Ordering::AcqRel) {
             return self.release(py, exit_code);
         }
 
-        let has_raised = exit_code != 0;
+        let has_raised = is_failure(exit_code);
         let outcome = shared.check();
-        let exit_code = if outcome.is_err() && exit_code == 0 { FAILED } else { exit_code };
+        let exit_code = if outcome.is_err() && !has_raised { FAILED } else { exit_code };
         let reason = shared.lease().check().map_or_else(|lost| lost.reason, |()| LossReason::Released);
         let _was_stopped = shared.stopped.set(reason);
         shared.is_kept_for_threads.store(true, Ordering::Release);
@@ -400,23 +411,41 @@ impl Lease {
         })
     }
 
-    /// Returns when it must.
+    /// Returns when it must. Only `is_recalled` counts as telling the program.
     fn recalled(&self, py: Python<'_>) -> PyResult<Call> {
         let shared = self.shared(py)?.clone();
         Call::start(py, async move {
             match &shared.shard {
                 Some(shard) => drop(select2(shard.recalled(), shared.stopped.wait()).await),
-                None => shared.wait_for(|lease| async move { lease.recalled().await }).await,
+                None => shared.wait_for(|lease| async move { lease.wait_for_recall().await }).await,
             }
             Ok::<_, leasehold::Error>(())
         })
     }
 
-    /// Whether work that returns now has been cut short.
-    fn is_interrupted(&self) -> bool {
-        self.shared.get().map_or(true, |shared| {
-            shared.stopped.initialized() || TermEnd::at_return(&shared.lease()) == TermEnd::Recalled
-        })
+    /// The work of a loop runs from now on.
+    fn begin_work(&self, py: Python<'_>) -> PyResult<()> {
+        self.shared(py)?.lease().begin_work();
+        Ok(())
+    }
+
+    /// Returns how the term has ended. Its work counts as running until its executor calls have ended, too.
+    fn end_work(&self, py: Python<'_>, has_error: bool) -> PyResult<TermEnd> {
+        let shared = self.shared(py)?.clone();
+        let end = match loops::TermEnd::of(&shared.lease(), has_error) {
+            // For Python, a close has ended the lease.
+            loops::TermEnd::Returned if shared.stopped.initialized() && !self.is_given_up() => {
+                loops::TermEnd::Recalled
+            }
+            end => end,
+        };
+
+        Call::begin_here(py, async move {
+            drop(shared.threads.subscribe().wait_for(|count| *count == 0).await);
+            shared.lease().end_work();
+            Ok::<_, Failure>(())
+        })?;
+        Ok(TermEnd(end))
     }
 
     /// Returns the next waiter that Python must test, or `None` when the lease has ended.
@@ -494,7 +523,7 @@ impl Lease {
 
     /// Ends the lease now, or after a transfer that is under way. The release finishes whatever happens to the call,
     /// which raises `LeaseLost` if the lease was lost before.
-    pub(crate) fn release(&self, py: Python<'_>, exit_code: i32) -> PyResult<Call> {
+    pub(crate) fn release(&self, py: Python<'_>, exit_code: Option<i32>) -> PyResult<Call> {
         self.shared(py)?.clone().release(py, exit_code)
     }
 }

@@ -12,6 +12,7 @@
 //! | `secret.rs`, `test_cluster.rs` | secrets and tickets; clusters for tests |
 //! | `lease.rs`, `watch.rs`, `fence.rs` | the library's types of these names |
 //! | `names.rs`, `shards.rs` | the names and subtrees of a lock; the worker of a shard group |
+//! | `terms.rs` | the leases of a singleton |
 //! | `waiter_tests.rs` | asking Python whether a lease yields to a waiter |
 //! | `releasing_method.rs` | the methods of `with` blocks, which no signal can interrupt before the release |
 //! | `own_leases.rs`, `permit_waits.rs` | noticing that a caller waits for its own lease, or because of another total of permits |
@@ -40,6 +41,7 @@ mod reports;
 mod secret;
 mod settings;
 mod shards;
+mod terms;
 mod test_cluster;
 mod waiter_tests;
 mod watch;
@@ -59,7 +61,7 @@ mod _native {
         call::Call,
         closing::{close_all, finish_stops, has_leases},
         fence::{Admission, Fence},
-        handle::{Handle, Terms},
+        handle::Handle,
         lease::Lease,
         log::{flush_messages, next_messages, print_warnings},
         peers::Peers,
@@ -71,6 +73,7 @@ mod _native {
             start_agent, unknown_variables, unread_agent_variables,
         },
         shards::{ShardWorker, shard_of},
+        terms::{TermEnd, Terms},
         test_cluster::TestCluster,
         watch::{Observer, Watch},
     };

@@ -5,6 +5,7 @@
 //! the end of a block and a native `__exit__`.
 
 use pyo3::{
+    exceptions::PySystemExit,
     prelude::*,
     types::{PyDict, PyTuple},
 };
@@ -62,7 +63,14 @@ impl ReleasingMethod {
                 .inspect_err(|_| drop(lease_of(&object).map(|lease| lease.get().abandon(py))));
         }
         let has_failed = args.iter().rev().nth(2).is_some_and(|kind| !kind.is_none());
-        let release = release(&object, if has_failed { FAILED } else { 0 });
+
+        // Only the method can tell whether an exit is the success of a job.
+        let is_exit = args.iter().rev().nth(1).is_some_and(|error| error.is_instance_of::<PySystemExit>());
+        let release = if is_exit && lease_of(&object).is_some_and(|lease| lease.get().is_job()) {
+            None
+        } else {
+            release(&object, if has_failed { FAILED } else { None })
+        };
         let keywords = keywords.unwrap_or_else(|| PyDict::new(py));
         keywords.set_item("release", release)?;
         method.call(args, Some(&keywords))
@@ -81,6 +89,6 @@ fn lease_of<'py>(object: &Bound<'py, PyAny>) -> Option<Bound<'py, Lease>> {
 
 /// `None` if the object has no lease, or has inherited it through a fork. Also while threads of the block run: the method
 /// leaves the release to their end.
-fn release(object: &Bound<'_, PyAny>, exit_code: i32) -> Option<Call> {
+fn release(object: &Bound<'_, PyAny>, exit_code: Option<i32>) -> Option<Call> {
     lease_of(object).filter(|lease| !lease.get().has_threads())?.get().release(object.py(), exit_code).ok()
 }

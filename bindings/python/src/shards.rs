@@ -1,12 +1,22 @@
 //! [`ShardWorker`]: a worker of a shard group, as a stream of leases.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    future::pending,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use leasehold::{
     diagnostics::Diagnostic,
+    errors::ShardError,
+    select::{Either, select2},
     shards::{self, ShardRequest},
 };
 use pyo3::prelude::*;
+use tokio::time::Instant;
 
 use crate::{
     call::Call,
@@ -28,6 +38,8 @@ pub(crate) struct JoinOptions {
     program: Option<String>,
     join_within: Option<f64>,
     ends_with_process: bool,
+    /// Whether a loop takes the shards.
+    has_work: bool,
 }
 
 impl JoinOptions {
@@ -67,6 +79,45 @@ struct Shared {
     /// The worker is not its source, because others use the worker while a call waits for the next shard.
     stream: Stream<(), Lease>,
     connection: Connection,
+    has_work: bool,
+    /// When the worker must have joined, and the error after that.
+    join_limit: Option<(Instant, Diagnostic)>,
+    has_joined: AtomicBool,
+}
+
+impl Shared {
+    /// Waits until the worker is admitted. Cancel-safe.
+    async fn joined(&self) -> Result<(), Failure> {
+        if self.has_joined.load(Ordering::Acquire) {
+            return Ok(());
+        }
+
+        let too_late = async {
+            let Some((deadline, error)) = &self.join_limit else { return pending().await };
+            #[expect(clippy::disallowed_methods, reason = "decides only how long the worker waits")]
+            tokio::time::sleep_until(*deadline).await;
+            Failure::unavailable(error.clone())
+        };
+        match select2(self.worker.joined(), too_late).await {
+            // The next call reports a stop.
+            Either::First(Err(ShardError::Stopped { .. })) if self.has_work => {}
+            Either::First(joined) => joined?,
+            Either::Second(error) => return Err(error),
+        }
+        self.has_joined.store(true, Ordering::Release);
+        Ok(())
+    }
+
+    async fn next(&self) -> Result<Option<shards::Shard>, Failure> {
+        self.joined().await?;
+        match self.worker.next().await {
+            // A stop is no failure of a loop.
+            Err(ShardError::Stopped { .. }) if self.has_work && self.connection.stops_for_good().await => {
+                Ok(None)
+            }
+            next => Ok(next?),
+        }
+    }
 }
 
 impl ShardWorker {
@@ -84,15 +135,24 @@ impl ShardWorker {
                 "check that a majority of the agents runs and can be reached, and that nobody holds or \
                  waits for a subtree above the group",
             );
+        #[expect(clippy::disallowed_methods, reason = "decides only how long the worker waits")]
+        let join_limit = Instant::now().checked_add(within).map(|deadline| (deadline, too_late));
+
+        let has_work = options.has_work;
         Call::start(py, async move {
-            #[expect(clippy::disallowed_methods, reason = "decides only how long the caller waits")]
-            let joined = tokio::time::timeout(within, request.join()).await;
-            let worker = joined.map_err(|_| Failure::unavailable(too_late))??;
+            let worker = request.join_in_background()?;
+            let (stream, has_joined) = (Stream::new(()), AtomicBool::new(false));
+            let shared = Shared { worker, stream, connection, has_work, join_limit, has_joined };
+
+            // A loop waits by itself, so that no start of a program depends on a majority.
+            if !has_work {
+                shared.joined().await?;
+            }
             Ok::<_, Failure>(Self {
-                group: worker.group().to_string(),
-                count: worker.count(),
-                id: worker.id(),
-                shared: ProcessBound::new(Arc::new(Shared { worker, stream: Stream::new(()), connection })),
+                group: shared.worker.group().to_string(),
+                count: shared.worker.count(),
+                id: shared.worker.id(),
+                shared: ProcessBound::new(Arc::new(shared)),
             })
         })
     }
@@ -108,10 +168,10 @@ impl ShardWorker {
     fn fill(&self, py: Python<'_>) -> PyResult<Call> {
         let shared = self.shared()?.clone();
         Call::start(py, async move {
-            let Shared { worker, stream, connection } = &*shared;
+            let Shared { stream, connection, .. } = &*shared;
             let _turn = stream.source.lock().await;
             let lease = |shard| Lease::of_shard(shard, connection.clone());
-            Ok::<_, Failure>(stream.is_ready() || stream.put(worker.next().await?.map(lease)))
+            Ok::<_, Failure>(stream.is_ready() || stream.put(shared.next().await?.map(lease)))
         })
     }
 

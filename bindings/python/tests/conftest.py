@@ -92,6 +92,13 @@ def revoke(other: leasehold.Client, lease: leasehold.Lease, reason: str = "maint
         lease.extend()
 
 
+def has_failed(client: leasehold.Client, name: str) -> bool:
+    """Whether this year's run of a yearly job is on record as failed."""
+    with pytest.raises(leasehold.AlreadyRan) as skip, client.lock(name, cron="@yearly", timezone="UTC"):
+        pass
+    return isinstance(skip.value, leasehold.AlreadyFailed)
+
+
 class Program:
     """A Python program in a process of its own. Ends with the test."""
 

@@ -6,11 +6,11 @@ import queue
 import re
 import signal
 import threading
-import types
+import zlib
 
 import leasehold
 import pytest
-from conftest import LONG, PATIENCE, connect, free_addresses, revoke, wait_for_waiters, wait_until
+from conftest import LONG, PATIENCE, connect, free_addresses, has_failed, revoke, wait_for_waiters, wait_until
 
 
 def test_loop_goes_on_after_an_exception_a_return_and_a_loss(client, other, name, caplog):
@@ -216,35 +216,38 @@ def test_interrupted_run_is_logged_with_its_slot(client, other, name, caplog):
     wait_until(lambda: re.search("the run of .* in the slot from .* was interrupted", caplog.text))
 
 
-def test_run_that_returns_at_a_close_is_not_logged_as_interrupted(run):
-    program = run("""
+@pytest.mark.parametrize(
+    ("work", "was_interrupted"),
+    [
+        ("lease.recalled.wait()", True),
+        ("asyncio.wait_for(lease.recalled, 100)", True),
+        ("(lease.recalled.wait(), lease.release())", True),
+        ("(lease.recalled.wait(), lease.release(0))", False),
+        ("(lease.recalled.wait(), sys.exit(0))", True),
+        ("(lease.recalled.wait(0), begun.set(), closing.wait(), time.sleep(0.3))", False),
+        ("(closing.wait(), time.sleep(0.3), sys.exit(0))", False),
+    ],
+)
+def test_run_at_a_close_was_interrupted_only_if_it_has_seen_its_recall(run, other, work, was_interrupted):
+    name = f"interrupted-{zlib.crc32(work.encode())}"
+    program = run(f"""
         import logging
         logging.basicConfig(stream=sys.stdout)
-        client, begun = leasehold.connect(addresses), threading.Event()
-        client.singleton(name, lambda lease: (begun.set(), lease.recalled.wait()), cron="* * * * * *")
+        client, begun, closing = leasehold.connect(addresses), threading.Event(), threading.Event()
+        client.lock({name!r}, cron="@yearly", timezone="UTC").acquire().release(1)
+
+        def work(lease):
+            if "begun" not in {work!r}:
+                begun.set()
+            return {work}
+
+        client.singleton({name!r}, work, cron="@yearly", retry_failed=True)
         begun.wait()
+        closing.set()
         client.close()
         leasehold._log.flush(may_switch=False)
         print("closed", flush=True)
     """)
-    assert [line for line in iter(program.line, "closed") if "the run of" in line] == []
-
-
-def test_work_that_has_yielded_is_interrupted_also_at_a_close(client, other, name, monkeypatch):
-    """Only a scheduled job shows how its last term has ended, and that can't yield. So this test looks inside."""
-    begun, has_yielded, ends = threading.Event(), threading.Event(), queue.Queue()
-    terms = types.SimpleNamespace(end=lambda has_failed, was_interrupted: ends.put(was_interrupted))
-    monkeypatch.setattr(leasehold.Lock, "_as_singleton", lambda lock: terms)
-
-    def work(lease):
-        begun.set()
-        lease.recalled.wait()
-        has_yielded.set()
-        wait_until(lambda: client._background._is_stopping)
-
-    client.singleton(name, work, ttl=LONG, yield_to=True, yield_after=0)
-    assert begun.wait(PATIENCE)
-    other.singleton(name, lambda lease: lease.recalled.wait())
-    assert has_yielded.wait(PATIENCE)
-    client.close()
-    assert ends.get(timeout=PATIENCE)
+    lines = [line for line in iter(program.line, "closed") if "the run of" in line]
+    assert ["was interrupted" in line for line in lines] == [True] * was_interrupted
+    assert has_failed(other, name) == was_interrupted

@@ -27,7 +27,7 @@
 //!
 //! # Terms
 //!
-//! `docs/guarantees.md` has the terms of the manual, and `ARCHITECTURE.md` has the rules L1 to L13. Many times here are
+//! `docs/guarantees.md` has the terms of the manual, and `ARCHITECTURE.md` has the rules L1 to L14. Many times here are
 //! multiples of the longest election timeout, which is 550 ms by default.
 //!
 //! Where an agent finds others:

@@ -15,6 +15,7 @@
 //! | [`l11`] | while faults last and a majority works, leases stay, names are granted, and the leader stays |
 //! | [`l12`] | no cluster makes its first grant while an earlier one runs, or has a valid lease |
 //! | [`l13`] | no slot of a scheduled job runs twice |
+//! | [`l14`] | while the cluster grants, each singleton works, is queued, or pauses for a stated time |
 //! | [`fence`] | the tokens of admitted writes never decrease |
 //! | [`members`] | the membership changes one step at a time and recovers, and no empty disk gets an old id |
 //!
@@ -28,6 +29,7 @@
 mod coverage;
 mod fairness;
 mod log;
+mod loops;
 mod membership;
 mod mutual_exclusion;
 mod notifications;
@@ -52,6 +54,7 @@ pub use self::{
     coverage::{COVERAGE_GOALS, Goal, reached_goals},
     fairness::l6,
     log::{l3, l7},
+    loops::l14,
     membership::{members, wrong_members},
     mutual_exclusion::{l1, l4, l5},
     notifications::l10,
@@ -68,7 +71,7 @@ use super::history::History;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Violation {
-    /// The [rule](crate::chaos::check): `L1` to `L13`, `fence`, `members`, or a check that was added to the run.
+    /// The [rule](crate::chaos::check): `L1` to `L14`, `fence`, `members`, or a check that was added to the run.
     pub rule: &'static str,
     /// The time.
     pub at: Duration,
@@ -92,7 +95,7 @@ impl fmt::Display for Violation {
 pub type Checker = fn(&History) -> Vec<Violation>;
 
 /// All checkers.
-pub const ALL: &[Checker] = &[l1, l2, l3, l4, l5, l6, l7, l8, l9, l10, fence, members, l11, l12, l13];
+pub const ALL: &[Checker] = &[l1, l2, l3, l4, l5, l6, l7, l8, l9, l10, fence, members, l11, l12, l13, l14];
 
 /// The violations that all checkers find, sorted by time.
 #[must_use]

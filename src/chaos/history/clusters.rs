@@ -8,7 +8,7 @@ use std::{
 
 use crate::{
     state_machine::Event,
-    types::{LeaseId, Name},
+    types::{AgentName, LeaseId, Name},
 };
 
 /// One cluster.
@@ -21,7 +21,17 @@ pub(crate) struct ClusterRun {
     pub(crate) began: Option<Duration>,
     /// The runs of jobs that have ended with exit code 0.
     pub(crate) successes: BTreeSet<LeaseId>,
+    pub(crate) waiters: BTreeMap<LeaseId, WaiterRun>,
     last_index: u64,
+}
+
+/// One request in a queue of its cluster.
+#[derive(Debug, Clone)]
+pub(crate) struct WaiterRun {
+    pub(crate) holder: AgentName,
+    pub(crate) name: Name,
+    pub(crate) from: Duration,
+    pub(crate) until: Option<Duration>,
 }
 
 /// One lease in the log of its cluster.
@@ -48,6 +58,7 @@ impl ClusterRun {
         // Every member applies each entry, and the first time counts.
         self.began.get_or_insert(at);
         for event in events {
+            self.follow_queues(event, at);
             match event {
                 Event::Granted { lease_id, ttl_ms, .. } => {
                     let ttl = Duration::from_millis(*ttl_ms);
@@ -65,6 +76,19 @@ impl ClusterRun {
         if index > self.last_index {
             self.last_index = index;
             self.last_commits.insert(process, at);
+        }
+    }
+
+    fn follow_queues(&mut self, event: &Event, at: Duration) {
+        match event {
+            Event::Queued { name, lease_id, owner, .. } => {
+                let (holder, name) = (owner.agent.clone(), name.clone());
+                self.waiters.entry(*lease_id).or_insert(WaiterRun { holder, name, from: at, until: None });
+            }
+            Event::Granted { lease_id, .. } | Event::LeftQueue { lease_id, .. } => {
+                self.waiters.entry(*lease_id).and_modify(|waiter| waiter.until = waiter.until.or(Some(at)));
+            }
+            _ => {}
         }
     }
 

@@ -116,6 +116,11 @@ impl Sim {
                 let run = JobRun { at: self.now(), name, id, slot_unix_ms, retry_failed };
                 self.recorder().write(|history| history.job_runs.push(run));
             }
+            ProgramEvent::Loop { holder, name, state } => {
+                let process = self.shared.executor.current();
+                self.recorder().write(|history| history.loops.add(process, holder, name, self.now(), state));
+            }
+            ProgramEvent::Exited => self.handle_exit(),
             ProgramEvent::Checked(lease, call, ttl) => self.handle_check(lease, call, ttl),
             ProgramEvent::Ended(lease) => {
                 let lease = LeaseKey::of(&lease);
@@ -210,16 +215,31 @@ impl Sim {
                 return;
             }
             sim.trace_note(format!("a watchdog kills agent {agent}"));
-            sim.nemesis(NemesisOp::Crash(agent));
-
-            // A kill can follow the last fault, when the nemesis restarts no more agents.
-            if *sim.shared.phase.borrow() > Phase::Faults {
-                sim.sleep(RESTART_DELAY).await;
-                if !sim.has_process(agent) {
-                    sim.nemesis(NemesisOp::Restart(agent));
-                }
-            }
+            sim.end_process(agent).await;
         });
+    }
+
+    fn handle_exit(&self) {
+        let Some(agent) = self.shared.executor.current().machine.checked_sub(machine(0)) else { return };
+        let sim = self.clone();
+        self.spawn(async move {
+            sim.trace_note(format!(
+                "the process of agent {agent} exits, because its work has outlived `wait`"
+            ));
+            sim.end_process(agent).await;
+        });
+    }
+
+    async fn end_process(&self, agent: usize) {
+        self.nemesis(NemesisOp::Crash(agent));
+
+        // It can follow the last fault, when the nemesis restarts no more agents.
+        if *self.shared.phase.borrow() > Phase::Faults {
+            self.sleep(RESTART_DELAY).await;
+            if !self.has_process(agent) {
+                self.nemesis(NemesisOp::Restart(agent));
+            }
+        }
     }
 
     fn handle_tokio_poll(&self) {
@@ -244,6 +264,7 @@ impl Sim {
         let ended = self.shared.executor.current();
         process_checks.borrow_mut().retain(|(process, _)| *process != ended);
         crate::will::simulated::handle_process_end(ended);
+        self.recorder().write(|history| history.loops.end_process(ended, self.now()));
         if let Some(agent) = ended.machine.checked_sub(machine(0)) {
             self.aim().steps.borrow_mut().handle_process_end(agent);
             self.aim().requests.borrow_mut().handle_process_end(agent);

@@ -1,4 +1,4 @@
-//! The tasks with which a client follows its DNS names to other hosts, and its agents to a new cluster.
+//! The tasks with which a client finds its first cluster, and follows its DNS names to other hosts, and its agents to a new cluster.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -7,46 +7,66 @@ use std::{
 
 use super::FailoverClient;
 use crate::{
-    client::connection::{ConnectTime, SLOW_NETWORK_ALLOWANCE},
-    client::hosts,
+    client::connection::{ClusterConnection, ConnectTime, SLOW_NETWORK_ALLOWANCE},
+    client::hosts::{self, Hosts},
     config::timers::WAIT_REPEAT_INTERVAL,
     expiry::holder::LossReason,
     lease::{Renewer, Requester as _, slow_link_allowance},
     rpc::Call,
-    runtime::{self, Either},
+    runtime::{self, Either, Stopwatch, injected_bug::injected},
     types::{ClusterId, Name},
 };
 
 /// A wait for the cluster that lasts this long is a warning, because many programs log nothing below that level.
 const WAIT_WARNING_TIME: Duration = Duration::from_secs(15);
+/// Spreads the attempts of clients that wait for their first cluster.
+const SEARCH_JITTER: Duration = Duration::from_secs(1);
 /// The pause before and after looking for another cluster.
 const FOLLOW_PAUSE: Duration = Duration::from_secs(1);
 /// How often a client with leases looks for a new cluster in the time that one waits, and for new members in a ttl.
 const LOOKS_PER_WAIT: u32 = 4;
 
 impl FailoverClient {
-    /// Says why a client that has begun without a cluster still has none, and later why its cluster doesn't answer. An acquire without a
-    /// time limit would wait silently. Runs until it is dropped.
-    pub(in crate::client) async fn report_wait_for_cluster(self: Arc<Self>) {
-        if self.connection().cluster == ClusterId::NONE {
-            runtime::sleep(WAIT_WARNING_TIME).await;
-        }
+    /// Looks for a cluster until the client has one, and says why it waits. A refusal that `is_final` fails the client's calls, as it
+    /// would have failed its start.
+    pub(in crate::client) async fn find_first_cluster(&self, renewer: &Renewer, is_final: bool) {
+        let time = ConnectTime {
+            within: WAIT_WARNING_TIME,
+            allowance_max: SLOW_NETWORK_ALLOWANCE,
+            jitter: SEARCH_JITTER,
+        };
+        let mut last_warning: Option<Stopwatch> = None;
         while self.connection().cluster == ClusterId::NONE {
-            let time = ConnectTime { within: FOLLOW_PAUSE, allowance_max: SLOW_NETWORK_ALLOWANCE };
-            match self.connector.connect(&*self.clock, time).await {
-                Ok((_, found)) => {
-                    found.transport.shutdown().await;
-                    self.found_other_cluster.notify_one();
-                }
-                Err(error) => tracing::warn!("waiting for the cluster: {error}"),
-            }
-            runtime::sleep(WAIT_REPEAT_INTERVAL).await;
-        }
+            let error = match self.connector.connect(&*self.clock, time).await {
+                Ok((hosts, connection)) => return self.move_to(hosts, connection, renewer).await,
+                Err(error) => error,
+            };
+            injected!(ClientLooksOnce => std::future::pending::<()>().await);
 
+            if last_warning.is_none_or(|warning| warning.elapsed() >= WAIT_REPEAT_INTERVAL) {
+                tracing::warn!("waiting for the cluster: {error}");
+                last_warning = Some(Stopwatch::start());
+            }
+
+            let is_refused = is_final && !error.is_retryable();
+            self.first_refusal.send_replace(is_refused.then(|| error.to_string()));
+            runtime::sleep(runtime::random_between(Duration::ZERO, SEARCH_JITTER)).await;
+        }
+    }
+
+    /// Waits until the client has a cluster. Cancel-safe.
+    pub(super) async fn cluster_found(&self) {
+        // Can't fail, because `self` has the sender.
+        let _ =
+            self.connection.subscribe().wait_for(|connection| connection.cluster != ClusterId::NONE).await;
+    }
+
+    /// Says why the cluster doesn't answer. An acquire without a time limit would wait silently. Runs until it is dropped.
+    pub(in crate::client) async fn report_outages(&self) {
         // Only a majority can answer a read. Any name will do, also one that this client may not read.
         let probe = Call::holder(Name::literal("leasehold"));
         loop {
-            let pause = match probe.send(&*self, WAIT_WARNING_TIME).await.result {
+            let pause = match probe.send(self, WAIT_WARNING_TIME).await.result {
                 Err(error) if error.is_transient() => {
                     tracing::warn!("waiting for the cluster: {error}");
                     WAIT_REPEAT_INTERVAL
@@ -59,6 +79,8 @@ impl FailoverClient {
 
     /// Moves to the cluster that replaces the present one. Runs until it is dropped.
     pub(in crate::client) async fn follow_cluster(self: Arc<Self>, renewer: Arc<Renewer>) {
+        self.cluster_found().await;
+
         // The first agent that answered may belong to an older generation, and never refuse the client.
         runtime::select2(self.found_other_cluster.notified(), runtime::sleep(FOLLOW_PAUSE)).await;
         loop {
@@ -69,7 +91,6 @@ impl FailoverClient {
                 .find_successor((old.cluster, self.hosts()), renewer.longest_ttl(), allowance)
                 .await;
             if let Some((_, new)) = &successor
-                && old.cluster != ClusterId::NONE
                 && !old.cluster.is_earlier_generation(new.cluster)
                 && self.has_majority_behind_balancer(allowance).await
             {
@@ -77,29 +98,31 @@ impl FailoverClient {
                 successor = None;
             }
             if let Some((hosts, new)) = successor {
-                if old.cluster != ClusterId::NONE {
-                    tracing::warn!(
-                        client = %self.connector.name, old = %old.cluster, new = %new.cluster,
-                        "another cluster has replaced the one of this client; its leases are lost"
-                    );
-                }
-                // In this order, no lease of the old cluster outlives the change: `Lease::new` ends those that arrive
-                // later.
-                renewer.end_all(&LossReason::ClusterLost);
-                self.connection.send_replace(Arc::new(new));
-                self.hosts.send_replace(hosts);
-                renewer.resume();
-                if self.closing.load(Ordering::Acquire) {
-                    renewer.end_all(&LossReason::ClientClosed);
-                    self.connection().transport.shutdown().await;
-                }
-                // Ends the requests to the old cluster.
-                old.transport.shutdown().await;
+                tracing::warn!(
+                    client = %self.connector.name, old = %old.cluster, new = %new.cluster,
+                    "another cluster has replaced the one of this client; its leases are lost"
+                );
+                self.move_to(hosts, new, &renewer).await;
             }
             runtime::sleep(FOLLOW_PAUSE).await;
             runtime::select2(self.found_other_cluster.notified(), self.watch_over_long_leases(&renewer))
                 .await;
         }
+    }
+
+    async fn move_to(&self, hosts: Hosts, new: ClusterConnection, renewer: &Renewer) {
+        // In this order, no lease of the old cluster outlives the change: `Lease::new` ends those that arrive later.
+        renewer.end_all(&LossReason::ClusterLost);
+        let old = self.connection.send_replace(Arc::new(new));
+        self.hosts.send_replace(hosts);
+        renewer.resume();
+        if self.closing.load(Ordering::Acquire) {
+            renewer.end_all(&LossReason::ClientClosed);
+            self.connection().transport.shutdown().await;
+        }
+
+        // Ends the requests to the old cluster.
+        old.transport.shutdown().await;
     }
 
     /// Whether the current address may be a load balancer, and its connection leads to an agent with a majority.

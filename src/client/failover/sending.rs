@@ -19,6 +19,7 @@ use crate::{
     rpc::{Request, RequestError, Response},
     runtime::{self, Stopwatch},
     transport::CallError,
+    types::ClusterId,
 };
 
 const CLUSTER_REPLACED: &str = "another cluster has replaced the one that the request was for; ask again";
@@ -87,6 +88,11 @@ impl FailoverClient {
         loop {
             if let Err(failure) = self.update_connection(&mut connection, request, &mut attempts) {
                 return Answer::for_old_cluster(failure, attempts.may_have_effect());
+            }
+            if connection.cluster == ClusterId::NONE
+                && let Some(refusal) = self.first_refusal.borrow().clone()
+            {
+                return Answer::new(Err(RequestError::Refused(refusal.into())), false);
             }
             let Some(left) = attempts.remaining(self.clock.now()) else {
                 let addresses = self.connector.described_addresses();

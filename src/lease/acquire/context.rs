@@ -11,9 +11,9 @@ use crate::{
         cancel_on_drop::QueuedCancels,
         command_queue::CommandQueue,
         grant_polls::GrantPolls,
+        loops::Loops,
         renewer::Renewer,
         requester::Requester,
-        singleton::Refusal,
         state::{LeaseState, Watchdogs},
     },
     runtime::KillTimer,
@@ -27,7 +27,7 @@ pub(crate) struct LeaseContext {
     pub(in crate::lease) queue: Arc<CommandQueue>,
     pub(in crate::lease) queued_cancels: QueuedCancels,
     pub(in crate::lease) grant_polls: GrantPolls,
-    pub(in crate::lease) refusal: Refusal,
+    pub(in crate::lease) loops: Loops,
     /// Only for an agent or client of a test cluster.
     pub(in crate::lease) watchdogs: OnceLock<Arc<Watchdogs>>,
 }
@@ -41,7 +41,7 @@ impl LeaseContext {
             queue,
             queued_cancels: QueuedCancels::default(),
             grant_polls: GrantPolls::default(),
-            refusal: Refusal::default(),
+            loops: Loops::default(),
             watchdogs: OnceLock::new(),
         })
     }

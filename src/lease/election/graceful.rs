@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::{Election, Leadership};
 use crate::{
     error::AcquireError,
-    lease::terms::{self, Ended, TermEnd, Terms},
+    lease::terms::{Ended, TermEnd, Terms},
 };
 
 /// What the work of a [singleton](crate::leases::LeaseRequest::singleton) or of [`Election::lead_gracefully`] returns:
@@ -105,7 +105,7 @@ impl Election {
         loop {
             let leadership = Leadership::from(terms.next(&request).await?);
             let Ended { output, was_valid, end, loss } =
-                terms::serve(leadership, Leadership::lease, grace_period, &mut work).await;
+                terms.serve(leadership, Leadership::lease, grace_period, &mut work).await;
 
             let is_stopping = self.cluster.context.renewer.is_recalling();
             match (output, loss) {

@@ -14,7 +14,10 @@ mod schedule;
 #[cfg(feature = "cron")]
 mod slot_loop;
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
+};
 
 use chrono::SecondsFormat;
 
@@ -96,7 +99,7 @@ impl LeaseRequest {
     /// | [`AcquireError::InvalidSchedule`] | the expression or the zone is wrong |
     ///
     /// End the run with [`Lease::release`], or with [`Lease::release_with_exit_code`] if it failed. A run also fails if its
-    /// lease is dropped or lost. A failed run spends its slot, unless a request has [`retry_failed`](Self::retry_failed).
+    /// lease is dropped or lost, or if it ends without an exit code after it has learnt of its [recall](Lease::is_recalled). A failed run spends its slot, unless a request has [`retry_failed`](Self::retry_failed).
     ///
     /// ```no_run
     /// # async fn example(agent: leasehold::Agent) -> leasehold::Result<()> {
@@ -183,17 +186,26 @@ impl LeaseRequest {
     }
 }
 
+/// What the lease of a scheduled job knows of its run.
+pub(super) struct Run {
+    #[cfg(feature = "cron")]
+    slot: jiff::ZonedDateTime,
+    /// Whether the program has learnt that the lease is recalled.
+    pub(super) has_seen_recall: AtomicBool,
+}
+
 #[cfg(feature = "cron")]
 impl Lease {
     /// For a [scheduled job](LeaseRequest::cron): the time of the schedule that this run is for, in the schedule's zone. A run that
     /// begins late has the same one. `None` for any other lease.
     #[must_use]
     pub fn slot(&self) -> Option<&jiff::ZonedDateTime> {
-        self.slot.as_deref()
+        self.run.as_ref().map(|run| &run.slot)
     }
 
     fn in_slot(mut self, schedule: &Schedule, slot: Slot) -> Self {
-        self.slot = Some(Box::new(schedule.in_zone(slot.start_unix_ms)));
+        let slot = schedule.in_zone(slot.start_unix_ms);
+        self.run = Some(Box::new(Run { slot, has_seen_recall: AtomicBool::new(false) }));
         self
     }
 }

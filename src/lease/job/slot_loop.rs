@@ -12,7 +12,7 @@ use crate::{
     error::AcquireError,
     lease::{Lease, LeaseRequest, TermEnd, terms::RETRY_PAUSE},
     rpc::Call,
-    runtime::{self, Either, clock},
+    runtime::{self, Either, LoopState, clock},
     state_machine::{Slot, SlotRequest, time_of},
     types::Name,
 };
@@ -112,6 +112,8 @@ impl SlotLoop {
     /// Waits until the last slot is over, or may be repeated.
     async fn wait_for_slot(&mut self, request: &LeaseRequest) {
         if let Some(last) = self.last {
+            let left_ms = last.end_unix_ms.saturating_sub(clock::wall_unix_ms());
+            request.report(LoopState::Pauses(Duration::from_millis(left_ms)));
             match self.retry_after.filter(|_| request.job.retry_failed) {
                 Some(pause) => {
                     let _ = runtime::timeout(pause, sleep_during(last)).await;
@@ -119,6 +121,7 @@ impl SlotLoop {
                 None => sleep_during(last).await,
             }
             self.last = None;
+            request.report(LoopState::Asks);
         }
 
         // Otherwise a program that hangs would spend the slot.

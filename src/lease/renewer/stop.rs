@@ -74,6 +74,12 @@ impl Renewer {
         let _ = self.is_recalling.subscribe().wait_for(|is_recalling| *is_recalling).await;
     }
 
+    /// Waits until no stop is under way. Cancel-safe.
+    pub(in crate::lease) async fn wait_for_resume(&self) {
+        // Can't fail, because `self` has the sender.
+        let _ = self.is_recalling.subscribe().wait_for(|is_recalling| !*is_recalling).await;
+    }
+
     /// The first step of a stop: recalls the leases with a grace period, and waits until each one is released or its
     /// time is over. A lease whose time is over ends with this reason, and is left to expire. Renewals must go on
     /// meanwhile. Without such leases, the first poll returns.

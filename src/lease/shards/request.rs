@@ -153,7 +153,15 @@ impl ShardRequest {
     /// # Errors
     /// [`ShardError`] if an option is invalid, the group has another count, or the cluster refuses the worker.
     pub async fn join(self) -> Result<ShardWorker, ShardError> {
-        ShardWorker::join(Arc::new(self.validate()?)).await
+        let worker = self.join_in_background()?;
+        worker.joined().await?;
+        Ok(worker)
+    }
+
+    /// As [`join`](Self::join), without the wait. Only for the Python package.
+    #[doc(hidden)]
+    pub fn join_in_background(self) -> Result<ShardWorker, ShardError> {
+        Ok(ShardWorker::spawn(Arc::new(self.validate()?)))
     }
 
     fn validate(self) -> Result<WorkerContext, ShardError> {

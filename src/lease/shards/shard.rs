@@ -11,12 +11,12 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     error::ReleaseError,
-    lease::{Lease, Released},
+    lease::{Lease, NO_EXIT_CODE, Released},
     runtime,
 };
 
 /// The exit code of a shard that is dropped, after an error or after a batch. The Python package uses it, too.
-pub(super) const DROPPED: i32 = i32::MIN;
+pub(super) const DROPPED: i32 = NO_EXIT_CODE;
 /// The exit code of a shard that is dropped by a panic.
 const PANICKED: i32 = 101;
 
@@ -62,7 +62,7 @@ impl Shard {
     }
 
     /// Asks the threads and tasks of the work to end. The last of them releases the shard.
-    pub(super) fn end_work(&self, has_failed: bool) {
+    pub(super) fn handle_return(&self, has_failed: bool) {
         self.exit_code.get_or_init(|| has_failed.into());
         self.lease.recall();
     }
@@ -111,7 +111,8 @@ impl Drop for Shard {
         };
 
         // The first poll ends the lease, and begins the release in the background.
-        drop(self.lease.release_with(exit_code).now_or_never());
+        drop(self.lease.release_with(Some(exit_code)).now_or_never());
+        self.lease.end_work();
     }
 }
 

@@ -15,11 +15,12 @@ use super::{
     failures::{Failures, Outcome, Surroundings as _, substitute_pause},
     group::GroupName,
     shard::DROPPED,
+    shard_set::ShardSet,
     view::OwnView,
 };
 use crate::{
     expiry::holder::LossReason,
-    lease::Lease,
+    lease::{Lease, LeaseState},
     runtime::{self, BoxFuture, Either, LogLimit, injected_bug::injected},
     types::{Moment, Token, limits::ACQUIRES_IN_FLIGHT_MAX},
 };
@@ -38,6 +39,10 @@ pub(super) struct ShardLeases<'a> {
     failures: Failures,
     /// The shards whose leases have ended since the last look at the view, and for how long the program had them.
     ended: Vec<(u32, Outcome, Duration)>,
+    /// The shards whose work has outlasted its lease. The worker neither takes them nor wants them until that work has ended.
+    busy: ShardSet,
+    /// Resolves with each of those at the end of its work.
+    late_work: FuturesUnordered<BoxFuture<'a, u32>>,
     /// For the warnings of shards that fail here, and of those that fail everywhere.
     log_limits: [LogLimit; 2],
 }
@@ -52,6 +57,8 @@ struct Slot {
     unconfirmed: Option<Shard>,
     /// When it went to the program.
     started: Option<Moment>,
+    /// `None` before the grant.
+    lease: Option<Arc<LeaseState>>,
 }
 
 /// The result of a slot's future.
@@ -72,8 +79,9 @@ enum Wake {
 
 impl<'a> ShardLeases<'a> {
     pub(super) fn new(context: &'a WorkerContext) -> Self {
-        let (slots, futures, failures, ended) = Default::default();
-        Self { context, slots, futures, failures, ended, log_limits: [LogLimit::new(), LogLimit::new()] }
+        let (slots, futures, failures, ended, busy, late_work) = Default::default();
+        let log_limits = [LogLimit::new(), LogLimit::new()];
+        Self { context, slots, futures, failures, ended, busy, late_work, log_limits }
     }
 
     /// Runs until the worker fails. Cancel-safe.
@@ -132,34 +140,38 @@ impl<'a> ShardLeases<'a> {
             }
         }
         let retry_in = self.failures.poll(assigned.is_empty(), &others, now);
-        context.report.send_if_modified(|report| {
-            let has_changed = report != self.failures.report();
-            if has_changed {
-                log_change(
-                    &context.group,
-                    report,
-                    self.failures.report(),
-                    &others,
-                    &mut self.log_limits,
-                    now,
-                );
-                report.clone_from(self.failures.report());
-            }
-            has_changed
-        });
+        self.publish_report(&others, now);
 
         let acquiring = self.slots.values().filter(|slot| slot.token.is_none()).count();
         let wanted = assigned.into_iter().filter(|index| {
-            !self.slots.contains_key(index) && view.is_free(*index) && self.failures.accepts(*index)
+            let is_idle = !self.slots.contains_key(index) && !self.busy.contains(index);
+            is_idle && view.is_free(*index) && self.failures.accepts(*index)
         });
         let wanted: Vec<u32> = wanted.take(ACQUIRES_MAX.saturating_sub(acquiring)).collect();
         for index in wanted {
             let (recall, pause) =
                 (CancellationToken::new(), substitute_pause(others.failures_of_others(index)));
             self.push(index, acquire(context, index, pause, recall.clone()));
-            self.slots.insert(index, Slot { recall, token: None, unconfirmed: None, started: None });
+            self.slots
+                .insert(index, Slot { recall, token: None, unconfirmed: None, started: None, lease: None });
         }
         retry_in
+    }
+
+    /// Tells the other workers which shards this one doesn't want.
+    fn publish_report(&mut self, others: &OwnView<'_>, now: Moment) {
+        let mut new = self.failures.report().clone();
+        new.failed.extend(&self.busy);
+        new.trial.take_if(|shard| self.busy.contains(shard));
+
+        self.context.report.send_if_modified(|report| {
+            let has_changed = *report != new;
+            if has_changed {
+                log_change(&self.context.group, report, &new, others, &mut self.log_limits, now);
+                *report = new;
+            }
+            has_changed
+        });
     }
 
     /// Keeps the slot of a shard that has ended for this long, unless it is recalled.
@@ -177,14 +189,22 @@ impl<'a> ShardLeases<'a> {
 
     /// Waits for the next future, and updates its slot. Cancel-safe.
     async fn advance(&mut self) -> Result<(), ShardError> {
-        let Some((index, progress)) = self.futures.next().await else { return pending().await };
+        let (index, progress) =
+            match runtime::select2(next(&mut self.futures), next(&mut self.late_work)).await {
+                Either::First(advanced) => advanced,
+                Either::Second(index) => {
+                    self.busy.remove(&index);
+                    return Ok(());
+                }
+            };
         let Some(slot) = self.slots.remove(&index) else { return Ok(()) };
         match progress {
             Progress::Granted(lease) => {
                 let (token, lease) = (Some(lease.token()), Arc::new(lease));
                 let unconfirmed = Some(Shard::new(index, lease.clone(), slot.recall.clone()));
+                let state = Some(lease.state().clone());
                 self.push(index, hold(self.context, lease, slot.recall.clone()));
-                self.slots.insert(index, Slot { token, unconfirmed, ..slot });
+                self.slots.insert(index, Slot { token, unconfirmed, lease: state, ..slot });
             }
             Progress::Released(outcome, at) => {
                 let lasted = slot.started.map_or(Duration::ZERO, |started| at.since(started));
@@ -192,7 +212,16 @@ impl<'a> ShardLeases<'a> {
                 self.ended.push((index, outcome, lasted));
                 self.slots.insert(index, Slot { unconfirmed: None, ..slot });
             }
-            Progress::Ended => self.context.inbox.withdraw(index),
+            Progress::Ended => {
+                self.context.inbox.withdraw(index);
+                if let Some(lease) = slot.lease.filter(|lease| lease.has_work()) {
+                    self.busy.insert(index);
+                    self.late_work.push(Box::pin(async move {
+                        lease.work_ended().await;
+                        index
+                    }));
+                }
+            }
             Progress::Failed(error) => return Err(error),
         }
         Ok(())
@@ -218,6 +247,14 @@ impl Slot {
         self.recall.cancel();
         self.unconfirmed = None;
         context.inbox.withdraw(index);
+    }
+}
+
+/// Never resolves without a future.
+async fn next<T>(futures: &mut FuturesUnordered<BoxFuture<'_, T>>) -> T {
+    match futures.next().await {
+        Some(output) => output,
+        None => pending().await,
     }
 }
 

@@ -62,20 +62,25 @@ pub struct ShardWorker {
 }
 
 impl ShardWorker {
-    /// Starts the worker's task, and waits until the worker is admitted.
-    pub(super) fn join(context: Arc<WorkerContext>) -> BoxFuture<'static, Result<Self, ShardError>> {
+    /// Starts the worker's task.
+    pub(super) fn spawn(context: Arc<WorkerContext>) -> Self {
+        task::spawn(&context);
+        Self { context }
+    }
+
+    /// Waits until the worker is admitted, or has left. Only for the parts of this project.
+    #[doc(hidden)]
+    pub fn joined(&self) -> BoxFuture<'_, Result<(), ShardError>> {
         Box::pin(async move {
-            task::spawn(&context);
-            let worker = Self { context };
-            let mut state = worker.context.state.subscribe();
+            let mut state = self.context.state.subscribe();
             let admitted = async { drop(state.wait_for(|state| state.is_admitted).await) };
-            let outcome = runtime::select2(admitted, worker.context.inbox.closed()).await;
+            let outcome = runtime::select2(admitted, self.context.inbox.closed()).await;
             if let Either::Second(Err(error)) = outcome {
                 // A process may end right after this error. Its presence would hold up other workers for a ttl.
-                worker.leave().await;
+                self.leave().await;
                 return Err(error);
             }
-            Ok(worker)
+            Ok(())
         })
     }
 
@@ -86,14 +91,14 @@ impl ShardWorker {
         Fut: Future<Output: WorkResult + fmt::Debug> + Send,
     {
         let spawner = Spawner::try_current().ok_or_else(|| context.refusal(NO_RUNTIME.to_owned()))?;
-        task::spawn(&context);
-        let (worker, work) = (Arc::new(Self { context }), Arc::new(work));
+        let (worker, work) = (Arc::new(Self::spawn(context)), Arc::new(work));
 
         let begin = move |shard: Shard| {
+            shard.lease().begin_work();
             let (shard, work) = (Arc::new(shard), work.clone());
             Spawner::current().spawn(async move {
                 let result = run_and_log(shard.lease().name(), || work(shard.clone())).await;
-                shard.end_work(result.is_err());
+                shard.handle_return(result.is_err());
             });
         };
         spawner.spawn(worker.clone().hand_out(begin));
@@ -104,10 +109,22 @@ impl ShardWorker {
         let leases = &self.context.cluster.context;
         loop {
             match runtime::select2(leases.renewer.wait_for_recall(), self.next()).await {
-                Either::First(()) | Either::Second(Ok(None)) => return self.leave().await,
+                Either::First(()) => return self.leave_for_stop().await,
+                Either::Second(Ok(None)) => return self.leave().await,
                 Either::Second(Ok(Some(shard))) => begin(shard),
                 Either::Second(Err(error)) => return leases.give_up(self.group(), error.into()),
             }
+        }
+    }
+
+    /// A worker that has left can't come back. So if its agent goes on after all, the program must learn of its end.
+    async fn leave_for_stop(&self) {
+        let leases = &self.context.cluster.context;
+        self.leave().await;
+        if !leases.renewer.is_recalling() || leases.is_stop_called_off().await {
+            let detail =
+                "the worker has left its group, because its agent has tried to leave the cluster".to_owned();
+            leases.give_up(self.group(), ShardError::Stopped { detail }.into());
         }
     }
 

@@ -48,8 +48,10 @@ class Block:
     """`None` if the block is paired with an `Exit`."""
 
 
-EndBlock = Callable[[Block | None, "type[BaseException] | None", "_native.Call[None] | None"], Any]
-"""Ends a block, given the type of its exception and the release, if that has begun."""
+EndBlock = Callable[
+    [Block | None, "type[BaseException] | None", BaseException | None, "_native.Call[None] | None"], Any
+]
+"""Ends a block, given its exception with its type, and the release, if that has begun."""
 
 _unpaired_exits: weakref.WeakValueDictionary[int, Exit] = weakref.WeakValueDictionary()
 """The last lookup of each frame, by the frame's id."""
@@ -134,9 +136,9 @@ class Exit:
     ) -> Any:
         block, self._block, self._native, self._frame = self._block, None, None, None
         if block is not None and lock._blocks.remove(block):
-            return self._end_block(block, kind, release)
+            return self._end_block(block, kind, error, release)
         caller = Caller.find(sys._getframe().f_back, EXIT)
-        return self._end_block(lock._blocks.remove_unpaired(caller), kind, None)
+        return self._end_block(lock._blocks.remove_unpaired(caller), kind, error, None)
 
 
 class Blocks:
@@ -180,7 +182,7 @@ class Blocks:
             self._warn_once(candidates[0].lease.name)
             return None
         for block in ended - {candidates[-1]}:
-            block.lease._release_block(has_failed=True)
+            block.lease._release_block(1)
             if block.guard is not None:
                 block.guard.end()
         return candidates[-1]

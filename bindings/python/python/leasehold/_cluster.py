@@ -20,7 +20,7 @@ from ._arguments import (
     timeout_seconds,
     working_directory,
 )
-from ._background import Background, check_work
+from ._background import Background
 from ._coroutines import begins_even_if_cancelled
 from ._election import Election
 from ._events import result, wait
@@ -28,6 +28,7 @@ from ._events import start as start_events
 from ._guesses import refuse_blocking_loop
 from ._lease import Lease
 from ._lock import Lock
+from ._loop import Loop, Singleton, check_work
 from ._names import Names, checked_name_type, examine_name
 from ._owners import Owner
 from ._pickling import explain_refusals
@@ -236,16 +237,22 @@ class Cluster:
     def singleton(self, name: str, work: Callable[[Lease], object], **options: Unpack[_LockOptions]) -> None:
         """Runs `work(lease)` in the background whenever this process holds the name. Returns at once.
 
-        Start it in every replica, and one of them works at a time. The work ends when `lease.recalled` is set. A
-        function gets a thread. An `async def` gets a task of the running event loop, or else a thread with a loop of
-        its own; it is cancelled if its lease is lost. The options are those of `lock`.
+        Start it in every replica, and one of them works at a time. The work ends when `lease.recalled` is set. The
+        options are those of `lock`.
 
-        After a loss, a return or an exception, the loop releases the lease, and queues again. It logs an exception,
-        and then pauses for 1 to 30 seconds, so that another replica takes over. A close recalls the work, and waits 10
-        seconds for it. If the cluster refuses the request for good, the loop logs that and ends, and `wait` raises it.
+        An `async def` gets a task of the running event loop, and ends with that event loop. Any other function gets a
+        new thread for each term, and an awaitable that it returns gets such a task. Without a running event loop, the
+        singleton has one of its own. A task is cancelled if its lease is lost.
+
+        After a loss, a return or any exception, the loop releases the lease, and queues again. It logs an exception,
+        and then pauses for 1 to 30 seconds, so that another replica takes over. `sys.exit(0)` counts as a return. A new
+        term begins only when the last one and its executor calls have ended, and without `yield_to` at most once a
+        second. A close or the exit recalls the work, and waits 10 seconds for it. If the cluster refuses the request
+        for good, the loop logs that and ends, and `wait` raises it.
 
         With `cron`, the work runs once in each slot of the schedule, in one of the replicas, and `lease.slot` says for
-        which. After an outage or a long run, only the latest slot runs late. Each missed or failed slot is logged.
+        which. After an outage or a long run, only the latest slot runs late. Each missed or failed slot is logged. A run
+        that finds `lease.recalled` set and then returns was interrupted, and counts as failed.
 
         While one process writes to a DuckDB file, no other can open it, even to read. With `yield_to`, processes take
         turns, and each keeps the file open until another one waits:
@@ -260,7 +267,7 @@ class Cluster:
             client.singleton("sales.duckdb", write, watchdog=True, yield_to=True)
         """
         check_work(work)
-        self._background.start_singleton(self.lock(name, **options), work)
+        self._background.start(Loop(self._background, name, Singleton(self.lock(name, **options)), work))
 
     def shards(
         self,
@@ -277,7 +284,8 @@ class Cluster:
         """Joins the group as a worker. The workers divide its `count` shards evenly, and no shard has two owners.
 
         - `work`: runs in the background for each shard, as that of a `singleton` does, until `shard.recalled` is set.
-          An exception is logged, and counts as a failure of the shard.
+          An exception is logged, and counts as a failure of the shard. With `work`, this call returns at once. The
+          worker joins in the background, and `wait` raises the errors below.
         - `ttl`: after how many seconds the shards of a dead worker move. The default is that of the cluster.
         - `grace_period`: how many seconds the worker has to release a recalled shard, 10 by default. Then it is lost.
         - `address`: text that the others get from `owner_of`, to send requests to this worker.
@@ -315,12 +323,12 @@ class Cluster:
         examine_name(group)
         if work is not None:
             check_work(work)
-        return self._handle.shards(group, checked_count(count), options)
+        return self._handle.shards(group, checked_count(count), options | {"has_work": work is not None})
 
     def _worker(self, native: _native.ShardWorker, work: Callable[[Shard], object] | None) -> ShardWorker:
         worker = ShardWorker(self._handle, native)
         if work is not None:
-            self._background.start_shards(worker, work)
+            self._background.start(Loop(self._background, worker.group, worker, work))
         return worker
 
     def election(self, name: str) -> Election:
@@ -452,6 +460,7 @@ class Cluster:
         """
         refuse_blocking_loop("`wait()`", "`await cluster.wait_async()`")
         try:
+            self._background.end_held_up_loops()
             with self._background.waiting() as end:
                 wait(end)
         finally:

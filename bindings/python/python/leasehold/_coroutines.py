@@ -61,3 +61,16 @@ class _ProxiedMethod(functools.partial[Any]):
 def begins_even_if_cancelled(method: _Method) -> _Method:
     """The method runs up to its first `await`, even if its task is cancelled before it has started."""
     return cast(_Method, functools.update_wrapper(_ProxiedMethod(method), method))
+
+
+def with_arguments_from(prepare: Callable[..., object]) -> Callable[[_Method], _Method]:
+    """As `begins_even_if_cancelled`. The method's one argument is the result of `prepare`, which runs at the call."""
+
+    class PreparedMethod(_ProxiedMethod):
+        def __call__(self, instance: object, /, *args: Any, **keywords: Any) -> _Proxy:
+            return super().__call__(instance, prepare(instance, *args, **keywords))
+
+    def decorate(method: _Method) -> _Method:
+        return cast(_Method, functools.update_wrapper(PreparedMethod(method), method))
+
+    return decorate

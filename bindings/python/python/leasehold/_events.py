@@ -180,15 +180,38 @@ def on_end(
     return stop
 
 
-async def result(call: _native.Call[_T]) -> _T:
+def on_close(loop: asyncio.AbstractEventLoop, callback: Callable[[], object]) -> Callable[[], object]:
+    """Calls `callback` in another thread if the event loop is closed. Returns a function that ends this."""
+    key = next(_keys)
+    _loop_waits[key] = _LoopWait(loop, callback)
+    return partial(_loop_waits.pop, key, None)
+
+
+def call_at_end(call: _native.Call[_T], callback: Callable[[], object]) -> None:
+    """Calls `callback` when the native call has ended, in the thread for events. So it must not block."""
+    _subscribe(call, next(_keys), callback)
+
+
+async def result(call: _native.Call[_T], timeout: float | None = None) -> _T:
     """Waits for the result of a native call. If the asyncio task is cancelled, so is the call."""
     stop: Callable[[], object] = call.cancel
+    timer = None
     try:
         if sys.is_finalizing():
-            return wait(call)
-        ended = asyncio.get_running_loop().create_future()
-        stop = on_end(call, lambda: None if ended.done() else ended.set_result(None))
+            return wait(call, timeout)
+        loop = asyncio.get_running_loop()
+        ended = loop.create_future()
+
+        def wake() -> None:
+            if not ended.done():
+                ended.set_result(None)
+
+        stop = on_end(call, wake)
+        if timeout is not None:
+            timer = loop.call_later(timeout, wake)
         await ended
-        return call.wait()
+        return call.wait(0)
     finally:
         stop()
+        if timer is not None:
+            timer.cancel()

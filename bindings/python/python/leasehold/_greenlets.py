@@ -40,7 +40,7 @@ def refuse_eventlet() -> None:
         raise Rejected("eventlet has patched this process, and is not supported; use gevent or threads")
 
 
-def _has_patched_threads() -> bool:
+def has_patched_threads() -> bool:
     monkey = sys.modules.get("gevent.monkey")
     # Another thread may be importing the module.
     return hasattr(monkey, "get_original") and bool(monkey and monkey.is_module_patched("threading"))
@@ -48,7 +48,7 @@ def _has_patched_threads() -> bool:
 
 def start_real_thread(function: Callable[[], None], name: str) -> None:
     """Starts a daemon thread of the operating system, even if gevent has replaced threads with greenlets."""
-    if not _has_patched_threads():
+    if not has_patched_threads():
         OwnThread(target=function, name=name, daemon=True).start()
         return
 
@@ -105,7 +105,7 @@ def wait(hub: Any, timeout: float | None, subscribe: Callable[[Callable[[], None
     from gevent.event import Event
 
     loop, woken = hub.loop, Event()
-    if loop.default and _has_patched_threads():
+    if loop.default and has_patched_threads():
         _main_hub = hub
     # Without an active watcher, the hub would conclude that nothing can wake this greenlet, and raise `LoopExit`.
     with loop.async_() as keeps_hub_running:

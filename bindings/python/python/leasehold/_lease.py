@@ -13,12 +13,13 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from . import _block_threads, _events, _held_leases, _native
 from ._arguments import Duration, timeout_seconds
-from ._coroutines import begins_even_if_cancelled
+from ._coroutines import begins_even_if_cancelled, with_arguments_from
 from ._errors import Error, LeaseLost, Unavailable
 from ._guesses import question, refuse_blocking_loop
 from ._log_limit import LogLimit
 from ._names import examine_name
 from ._owners import Owner
+from ._signals import is_return
 from ._task_guard import TaskGuard
 
 if TYPE_CHECKING:
@@ -116,6 +117,9 @@ class Lease:
         """An event that is set when the work should end: the lease has ended, or its holder is asked to give it back.
 
         A waiter asks that of a lock with `yield_to`, and the group asks it of a shard. Then the lease is still valid.
+
+        The run of a scheduled job that finds it set counts as interrupted. If it finishes its work all the same, end it
+        with `release(0)`.
         """
         return Recalled(self._native)
 
@@ -132,7 +136,8 @@ class Lease:
 
         `exit_code` is the result of a scheduled job: 0 means success. A shard has failed with any
         other code. By default, the job has failed if an exception is being handled, other than one that was at the
-        acquire. So a release in `finally` records what `with` would record.
+        acquire, or `sys.exit(0)`. It has also failed if it has seen `recalled` set, because it was then interrupted.
+        So a release in `finally` records what `with` would record.
 
         Raises `LeaseLost` if the lease was lost before, and `UnknownEffect` if the cluster did not answer. In both
         cases the release goes on in the background, so the name is free as soon as the cluster has a quorum. A lost
@@ -141,9 +146,17 @@ class Lease:
         If the call is interrupted or cancelled, the release finishes in the background.
         """
         with self._reporting_loss_once():
-            _events.wait(self._begin_release(exit_code))
+            _events.wait(self._begin_release(self._exit_code(exit_code)))
 
-    @begins_even_if_cancelled
+    def _exit_code(self, exit_code: int | None = None) -> int | None:
+        """The given code, or else that of the exception being handled. With `None`, the library decides."""
+        error = sys.exc_info()[1]
+        if exit_code is not None or error is None or error is self._earlier_error or is_return(error):
+            return exit_code
+        return self._EXIT_CODE_IN_HANDLER
+
+    # Another task may run it, as for `asyncio.shield`, and that one handles no exception.
+    @with_arguments_from(_exit_code)
     async def arelease(self, exit_code: int | None = None) -> None:
         """`release` for asyncio."""
         with self._reporting_loss_once():
@@ -201,9 +214,6 @@ class Lease:
         raise Unavailable(f"{waiter} for {self.name!r}, so this process keeps the lease")
 
     def _begin_release(self, exit_code: int | None) -> _native.Call[None]:
-        if exit_code is None:
-            error = sys.exc_info()[1]
-            exit_code = 0 if error is None or error is self._earlier_error else self._EXIT_CODE_IN_HANDLER
         call = self._native.release(exit_code)
         _held_leases.forget(self)
         return call
@@ -224,7 +234,7 @@ class Lease:
         release: _native.Call[None] | None = None,
     ) -> None:
         """Releases the lease. Raises `LeaseLost` if it was lost, unless the block ends with another exception."""
-        self._end_block(kind, release)
+        self._end_block(kind, error, release)
 
     async def __aenter__(self) -> Self:
         """As `with`. When the lease is lost, the block is cancelled, and raises `LeaseLost`."""
@@ -247,7 +257,7 @@ class Lease:
         release: _native.Call[None] | None = None,
     ) -> None:
         """Releases the lease. Raises `LeaseLost` if it was lost, unless the block ends with another exception."""
-        await self._aend_block(self._guards.pop() if self._guards else None, kind, release)
+        await self._aend_block(self._guards.pop() if self._guards else None, kind, error, release)
 
     def _check_at_entry(self) -> None:
         try:
@@ -261,16 +271,18 @@ class Lease:
         self._native.begin_block(owner.ids())
         _block_threads.follow(self)
 
-    def _release_block(self, *, has_failed: bool) -> _native.Call[None]:
+    def _release_block(self, exit_code: int | None) -> _native.Call[None]:
         """Begins the release, or leaves it to the end of the block's executor calls."""
-        return self._native.end_block(int(has_failed), _block_threads.PATIENCE_SECONDS)
+        return self._native.end_block(exit_code, _block_threads.PATIENCE_SECONDS)
 
-    def _end_block(self, kind: type[BaseException] | None, release: _native.Call[None] | None) -> None:
-        """`kind` is the type of the block's exception, and `release` the release if it has begun."""
+    def _end_block(
+        self, kind: type[BaseException] | None, error: BaseException | None, release: _native.Call[None] | None
+    ) -> None:
+        """`error` is the block's exception, `kind` its type, and `release` the release if it has begun."""
         self._was_released = True
         _held_leases.forget(self)
         try:
-            _events.wait(release or self._release_block(has_failed=kind is not None))
+            _events.wait(release or self._release_block(_exit_code_of_block(kind, error)))
         except LeaseLost:
             if kind is None:
                 raise
@@ -279,13 +291,17 @@ class Lease:
 
     @begins_even_if_cancelled
     async def _aend_block(
-        self, guard: TaskGuard | None, kind: type[BaseException] | None, release: _native.Call[None] | None
+        self,
+        guard: TaskGuard | None,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        release: _native.Call[None] | None,
     ) -> None:
         self._was_released = True
         _held_leases.forget(self)
         was_cancelled_by_guard = guard is not None and guard.end() and kind is asyncio.CancelledError
         try:
-            release = release or self._release_block(has_failed=kind is not None)
+            release = release or self._release_block(_exit_code_of_block(kind, error))
             # A coroutine that is closed from outside, as by the garbage collector, can't wait any more.
             if kind is not GeneratorExit or (guard is not None and guard.is_in_its_task()):
                 await _events.result(release)
@@ -299,6 +315,10 @@ class Lease:
         return f"<leasehold.Lease {self.name!r} token={self._native.token} owned={self._native.remaining() > 0}>"
 
 
+def _exit_code_of_block(kind: type[BaseException] | None, error: BaseException | None) -> int | None:
+    return None if kind is None or is_return(error) else 1
+
+
 def _log_unconfirmed(error: Error) -> None:
     """The work in the block has ended under a valid lease, so an unconfirmed release is no failure of that work."""
     _unconfirmed_releases.warn("%s", " ".join(line.strip() for line in str(error).splitlines()))
@@ -307,7 +327,7 @@ def _log_unconfirmed(error: Error) -> None:
 def _refuse_waiting_in_loop(event: str, timeout: Duration | None, has_come: bool) -> None:
     limit = timeout_seconds(timeout)
     if not has_come and (limit is None or limit > 0):
-        instead = f"`await lease.{event}`, or `await asyncio.wait_for(lease.{event}, seconds)`"
+        instead = f"`await lease.{event}`, or `await lease.{event}.wait_async(seconds)`"
         refuse_blocking_loop(f"`{event}.wait()`", instead)
 
 
@@ -350,12 +370,15 @@ class Lost:
             pass
         return self.is_set()
 
-    def __await__(self) -> Generator[Any, None, None]:
-        return self._wait().__await__()
-
-    async def _wait(self) -> None:
+    async def wait_async(self, timeout: Duration | None = None) -> bool:
+        """`wait` for asyncio."""
         if not self.is_set():
-            await _events.result(self._native.lost())
+            with suppress(LeaseLost, TimeoutError):
+                await _events.result(self._native.lost(), timeout_seconds(timeout))
+        return self.is_set()
+
+    def __await__(self) -> Generator[Any, None, None]:
+        yield from self.wait_async().__await__()
 
 
 class Recalled:
@@ -385,9 +408,12 @@ class Recalled:
             _events.wait(self._native.recalled(), timeout_seconds(timeout))
         return self.is_set()
 
-    def __await__(self) -> Generator[Any, None, None]:
-        return self._wait().__await__()
-
-    async def _wait(self) -> None:
+    async def wait_async(self, timeout: Duration | None = None) -> bool:
+        """`wait` for asyncio: `while not await lease.recalled.wait_async(60):` works once a minute."""
         if not self.is_set():
-            await _events.result(self._native.recalled())
+            with suppress(LeaseLost, TimeoutError):
+                await _events.result(self._native.recalled(), timeout_seconds(timeout))
+        return self.is_set()
+
+    def __await__(self) -> Generator[Any, None, None]:
+        yield from self.wait_async().__await__()

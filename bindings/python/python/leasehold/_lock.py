@@ -40,16 +40,22 @@ _LEASE_ATTRIBUTES = {
 
 
 def _end_block(
-    block: Block | None, kind: type[BaseException] | None, release: _native.Call[None] | None
+    block: Block | None,
+    kind: type[BaseException] | None,
+    error: BaseException | None,
+    release: _native.Call[None] | None,
 ) -> None:
     if block is not None:
-        block.lease._end_block(kind, release)
+        block.lease._end_block(kind, error, release)
 
 
 def _aend_block(
-    block: Block | None, kind: type[BaseException] | None, release: _native.Call[None] | None
+    block: Block | None,
+    kind: type[BaseException] | None,
+    error: BaseException | None,
+    release: _native.Call[None] | None,
 ) -> Coroutine[Any, Any, None]:
-    return _nothing() if block is None else block.lease._aend_block(block.guard, kind, release)
+    return _nothing() if block is None else block.lease._aend_block(block.guard, kind, error, release)
 
 
 async def _nothing() -> None:
@@ -101,7 +107,6 @@ class Lock:
         self._mode = Mode(options["shared"], options["permits"])
         self._blocks = Blocks()
         self._waiting: set[_native.Call[_native.Lease]] = set()
-        self._terms: _native.Terms | None = None
         self._note_use = _unused_locks.watch(self, names.first, is_campaign=is_campaign)
 
     @property
@@ -119,11 +124,14 @@ class Lock:
             self._handle, self._names, self._blocking, self._blocking_timeout, self._options, is_campaign=True
         )
 
-    def _as_singleton(self) -> _native.Terms:
-        """From now on, each acquire first pauses as these terms say, and is repeated until it fails for good."""
-        self._note_use()
-        self._terms = self._handle.terms(self._names, self._options)
-        return self._terms
+    def _accept(self, granted: _native.Lease) -> Lease:
+        """Hands a grant of this lock to the program."""
+        lease = Lease(self._handle, granted)
+        lease._is_exclusive = not self._mode.shared and self._mode.permits is None
+        granted.accept()
+        if callable(test := self._options["yield_to"]):
+            start_testing_waiters(granted, test)
+        return lease
 
     def acquire(
         self, blocking: bool | None = None, blocking_timeout: Duration | None = None, **unknown: NoReturn
@@ -315,19 +323,15 @@ class _Attempt:
                 f"blocking_timeout is {timeout} seconds; give 0 not to wait, or math.inf for no limit"
             )
         own = self._owner.leases_in_the_way(lock._names, lock._mode, blocks_thread=blocks_thread and blocking)
-        self._call = lock._handle.acquire(lock._names, blocking, timeout, lock._options, own, lock._terms)
+        self._call = lock._handle.acquire(lock._names, blocking, timeout, lock._options, own)
         lock._waiting.add(self._call)
         return self._call
 
     def _accept(self, has_block: bool) -> Lease:
         assert self._call is not None and self.granted is not None
         self._lock._waiting.discard(self._call)
-        self._lease = Lease(self._lock._handle, self.granted)
-        self._lease._is_exclusive = not self._lock._mode.shared and self._lock._mode.permits is None
-        self.granted.accept()
+        self._lease = self._lock._accept(self.granted)
         self._owner.record(self._lease, self._lock._mode, has_block=has_block)
-        if callable(test := self._lock._options["yield_to"]):
-            start_testing_waiters(self.granted, test)
         return self._lease
 
     def hold(self) -> Lease:

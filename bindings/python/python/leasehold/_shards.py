@@ -11,6 +11,7 @@ from ._errors import Rejected
 from ._events import result, wait
 from ._guesses import refuse_await
 from ._lease import Lease
+from ._owners import Mode
 from ._reports import Worker
 from ._watch import _Stream
 
@@ -75,6 +76,8 @@ class ShardWorker(_Stream[Shard]):
     - To stop, call `close` or `aclose`, and then wait for the threads or tasks. Each shard is recalled, and has its
       grace period. In asyncio, do that from `loop.add_signal_handler`: `sys.exit()` cancels the tasks at once.
     """
+
+    _mode = Mode(shared=False, permits=None)
 
     def __init__(self, handle: _native.Handle, native: _native.ShardWorker) -> None:
         super().__init__(handle, native)

@@ -50,6 +50,12 @@ class TaskGuard:
         return _cancelling(self._task) <= self._cancelling
 
 
+def is_cancelling() -> bool:
+    """Whether the current task has been asked to cancel."""
+    task = asyncio.current_task()
+    return task is not None and _cancelling(task) > 0
+
+
 def _cancelling(task: asyncio.Task[Any]) -> int:
     """How many requests to cancel the task are pending. Python 3.10 doesn't count them."""
     return task.cancelling() if sys.version_info >= (3, 11) else 0

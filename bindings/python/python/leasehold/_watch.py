@@ -22,7 +22,7 @@ class _Stream(ABC, Generic[_T]):
     """An iterator and an asynchronous iterator. It ends when it, or the agent or client, is closed."""
 
     def __init__(
-        self, handle: _native.Handle, native: _native.Watch | _native.Observer | _native.ShardWorker
+        self, handle: _native.Handle, native: _native.Watch | _native.Observer | _native.ShardWorker | _native.Terms
     ) -> None:
         self._handle = handle
         self._native = native

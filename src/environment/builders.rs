@@ -25,6 +25,7 @@ impl AgentBuilder {
     /// `LEASEHOLD_LOCAL_DIR` and `LEASEHOLD_WILL_DIR`.
     ///
     /// The variables for HTTP, `LEASEHOLD_LOG_FORMAT` and `LEASEHOLD_CONFIG` have no effect here, and get a warning.
+    /// [`leasehold::from_env`](crate::from_env) serves HTTP.
     ///
     /// ```no_run
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -58,6 +59,11 @@ impl AgentBuilder {
     /// file, and the agent would accept everyone without it. So is a misspelt variable such as `LEASEHOLD_DATADIR`,
     /// unless the right one is set, and `LEASEHOLD_LOCAL` beside a setting of a cluster. [`start`](Self::start) checks the settings as a whole.
     pub fn from_env() -> Result<Self, ConfigError> {
+        Self::read_env(Some("leasehold::http::HttpApi"))
+    }
+
+    /// `http_call` is the remedy for the variables for HTTP, unless the caller reads those.
+    pub(crate) fn read_env(http_call: Option<&str>) -> Result<Self, ConfigError> {
         refuse_misspelt_variables(|_| false)?;
         // Only a contradiction counts, because the program may give the cluster to the builder.
         is_local()?;
@@ -71,7 +77,7 @@ impl AgentBuilder {
             variables.refuse("PERMISSIONS", detail);
         }
 
-        for warning in unread_agent_variables("leasehold::http::HttpApi") {
+        for warning in unread_agent_variables(http_call) {
             tracing::warn!("{warning}");
         }
         let builder = Security::read(&mut variables).add_to_agent(builder);

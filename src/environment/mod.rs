@@ -17,7 +17,8 @@
 //! | finding the cluster on one LAN | `LEASEHOLD_LAN` | agents and clients |
 //! | keeping fleets apart | `LEASEHOLD_CLUSTER_NAME` | agents and clients |
 //! | reaching the cluster | `LEASEHOLD_CONNECT`, `LEASEHOLD_TICKET`, `LEASEHOLD_TICKET_FILE` | clients |
-//! | HTTP, permissions, log | `LEASEHOLD_HTTP`, `LEASEHOLD_HTTP_TOKEN_FILE`, `LEASEHOLD_HTTP_READER_TOKEN_FILE`, `LEASEHOLD_DANGER_OPEN_READS`, `LEASEHOLD_PERMISSIONS`, `LEASEHOLD_LOG_FORMAT`, `RUST_LOG` | only `leasehold agent` |
+//! | HTTP | `LEASEHOLD_HTTP`, `LEASEHOLD_HTTP_TOKEN_FILE`, `LEASEHOLD_HTTP_READER_TOKEN_FILE`, `LEASEHOLD_DANGER_OPEN_READS` | `leasehold agent`, and a member of `from_env` |
+//! | permissions, log | `LEASEHOLD_PERMISSIONS`, `LEASEHOLD_LOG_FORMAT`, `RUST_LOG` | only `leasehold agent` |
 //! | the file of settings | `LEASEHOLD_CONFIG` | only the CLI |
 //! | one machine | `LEASEHOLD_LOCAL` for `--local` | the CLI's client commands, and `from_env` |
 //! | the directory of that cluster, and of the default secret | `LEASEHOLD_LOCAL_DIR` | agents and clients |
@@ -41,6 +42,8 @@ mod agent_variables;
 mod builders;
 mod choice;
 mod duration;
+#[cfg(all(feature = "http", feature = "tls"))]
+mod http_variables;
 mod names;
 mod quotas;
 #[cfg(feature = "tls")]
@@ -54,6 +57,8 @@ mod variables;
 #[cfg(feature = "tls")]
 pub(crate) use self::agent_variables::AgentVariables;
 pub(crate) use self::choice::fleet_ttl_max;
+#[cfg(all(feature = "http", feature = "tls"))]
+pub(crate) use self::http_variables::HttpVariables;
 pub use self::names::unknown_variables;
 
 /// For the command line and the Python package, which must read values in the same way. Not part of the public interface.

@@ -74,19 +74,21 @@ fn unknown_names() -> Vec<String> {
 }
 
 /// A warning for each variable that is set and that `leasehold agent` reads, but an embedded agent doesn't. `http_call` serves
-/// HTTP in the program's language.
+/// HTTP in the program's language. It is `None` if the caller reads the variables for HTTP itself.
 ///
 /// The variables of clients get no warning, because a client may share the environment with the agent.
 #[must_use]
-pub fn unread_agent_variables(http_call: &str) -> Vec<String> {
-    let remedies = [
-        ("CONFIG", "give each setting in a variable of its own"),
-        ("DANGER_OPEN_READS", &format!("give that setting to {http_call}")),
-        ("HTTP", &format!("to open the port, use {http_call}")),
-        ("HTTP_READER_TOKEN_FILE", &format!("give a bearer token to {http_call}")),
-        ("HTTP_TOKEN_FILE", &format!("give the bearer token to {http_call}")),
-        ("LOG_FORMAT", "set the format in the program's own logging"),
-    ];
+pub fn unread_agent_variables(http_call: Option<&str>) -> Vec<String> {
+    let mut remedies = vec![("CONFIG", "give each setting in a variable of its own".to_owned())];
+    if let Some(http_call) = http_call {
+        remedies.extend([
+            ("DANGER_OPEN_READS", format!("give that setting to {http_call}")),
+            ("HTTP", format!("to open the port, use {http_call}")),
+            ("HTTP_READER_TOKEN_FILE", format!("give a bearer token to {http_call}")),
+            ("HTTP_TOKEN_FILE", format!("give the bearer token to {http_call}")),
+        ]);
+    }
+    remedies.push(("LOG_FORMAT", "set the format in the program's own logging".to_owned()));
 
     let variables = Variables::default();
     let mut warnings = Vec::new();

@@ -1,7 +1,9 @@
 //! [`from_env`]: one program for a laptop, tests and production.
 
+#[cfg(all(feature = "http", feature = "tls"))]
+use super::http_member::start_member;
 use crate::{
-    AgentBuilder, ClientBuilder, ClusterHandle, Result,
+    ClientBuilder, ClusterHandle, Result,
     environment::values::{Choice, choose},
 };
 
@@ -11,9 +13,13 @@ use crate::{
 /// | --- | --- |
 /// | `LEASEHOLD_LOCAL=true`, and no setting of a cluster | uses the cluster of this machine, from the module `local` |
 /// | `LEASEHOLD_CONNECT`, a ticket, or `LEASEHOLD_LAN` without a data directory | is a [client](ClientBuilder::from_env) |
-/// | `LEASEHOLD_DISCOVER`, `LEASEHOLD_FOUNDER`, `LEASEHOLD_JOIN` or `LEASEHOLD_LAN` | embeds an [agent](AgentBuilder::from_env) |
+/// | `LEASEHOLD_DISCOVER`, `LEASEHOLD_FOUNDER`, `LEASEHOLD_JOIN` or `LEASEHOLD_LAN` | embeds an [agent](crate::AgentBuilder::from_env) |
 ///
 /// It doesn't wait for a quorum. Until there is one, calls wait up to their timeouts, and after 15 s a warning in the log says why.
+///
+/// With the feature `http`, a member serves the probes, the dashboard and the leases at `LEASEHOLD_HTTP`, as `leasehold agent` does.
+/// Only `/metrics` is missing, because the exporter is your program's choice. For a readiness probe of your own, use
+/// [`allows_rollout`](ClusterHandle::allows_rollout).
 ///
 /// On this machine's cluster, the handle refuses the ttls that a fleet would: those above `LEASEHOLD_TTL_MAX`, or 10 s.
 ///
@@ -35,11 +41,16 @@ use crate::{
 pub async fn from_env() -> Result<ClusterHandle> {
     Ok(match choose()? {
         Choice::Client => ClusterHandle::owning(ClientBuilder::from_env()?.connect_in_background().await?),
-        Choice::Member | Choice::LanMember => {
-            ClusterHandle::owning(AgentBuilder::from_env()?.start_in_background().await?)
-        }
+        Choice::Member | Choice::LanMember => start_member().await?,
         Choice::Local => connect_locally().await?,
     })
+}
+
+#[cfg(not(all(feature = "http", feature = "tls")))]
+async fn start_member() -> Result<ClusterHandle> {
+    let builder =
+        crate::AgentBuilder::read_env(Some("a build of leasehold with the features `http` and `tls`"))?;
+    Ok(ClusterHandle::owning(builder.start_in_background().await?))
 }
 
 #[cfg(feature = "tls")]

@@ -3,4 +3,6 @@
 mod conversions;
 pub(crate) mod from_env;
 pub(crate) mod groups;
+#[cfg(all(feature = "http", feature = "tls"))]
+mod http_member;
 pub mod limit_groups;

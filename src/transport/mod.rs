@@ -79,6 +79,8 @@ use bytes::Bytes;
 
 #[cfg(all(feature = "tls", any(feature = "postgres", feature = "redis")))]
 pub(crate) use self::tls::crypto_provider;
+#[cfg(all(feature = "tls", feature = "http"))]
+pub(crate) use self::tls::pem_source::read_file;
 #[cfg(feature = "tls")]
 pub use self::tls::{Certificate, Secret, Ticket, Tls};
 pub use self::{error::BindError, in_process::InProcessNetwork, tcp::StreamNetwork};

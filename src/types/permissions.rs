@@ -101,6 +101,12 @@ impl Permissions {
         self
     }
 
+    /// These bearer tokens, and the other's lists of certificates.
+    #[cfg(all(feature = "http", feature = "tls"))]
+    pub(crate) fn with_certificates_of(self, other: &Self) -> Self {
+        Self { certificates: other.certificates.clone(), ..self }
+    }
+
     /// Whether there is a token.
     #[cfg(feature = "http")]
     pub(crate) fn has_tokens(&self) -> bool {

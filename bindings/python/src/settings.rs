@@ -62,7 +62,7 @@ pub(crate) fn unknown_variables() -> Vec<String> {
 /// The warnings about variables that only the program `leasehold agent` reads.
 #[pyfunction]
 pub(crate) fn unread_agent_variables() -> Vec<String> {
-    leasehold::environment::values::unread_agent_variables("agent.serve_http()")
+    leasehold::environment::values::unread_agent_variables(Some("agent.serve_http()"))
 }
 
 /// The path that the text of a setting means.

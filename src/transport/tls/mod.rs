@@ -32,7 +32,7 @@ mod credentials;
 pub(crate) mod fuzz;
 mod handshake_errors;
 mod pem;
-mod pem_source;
+pub(super) mod pem_source;
 mod secret;
 mod secret_credentials;
 mod text_form;

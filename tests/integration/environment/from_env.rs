@@ -7,7 +7,12 @@ use leasehold::{
     environment::values::{Choice, choose},
     errors::AcquireError,
     local::Local,
+    security::Secret,
     test_cluster::TestCluster,
+};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
 };
 
 use super::{Variables, run_with};
@@ -112,6 +117,71 @@ async fn client_may_start_before_its_cluster() {
     drop(lease);
     cluster.close().await;
     agent.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn client_with_a_wrong_secret_ends_its_wait_when_its_cluster_starts() {
+    let variables = [("CONNECT", &*free_addresses(1)[0]), ("SECRET", &*Secret::generate().reveal())];
+    let Some(_) = run_with(&[&variables]) else { return };
+    let cluster = leasehold::from_env().await.unwrap();
+    cluster.lease("relay").singleton(async |_| {}).unwrap();
+
+    let agent = Agent::builder("late").founders([std::env::var("LEASEHOLD_CONNECT").unwrap()]);
+    let agent = agent.secret(Secret::generate()).start_in_background().await.unwrap();
+    let error = with_timeout("the end", cluster.wait()).await.unwrap_err();
+    assert!(error.to_string().contains("secret"), "{error}");
+    agent.shutdown().await;
+}
+
+/// The status of the answer. `None` if the port is closed.
+async fn get(path: &str, token: &str) -> Option<u16> {
+    let mut stream = TcpStream::connect(std::env::var("LEASEHOLD_HTTP").unwrap()).await.ok()?;
+    let request = format!("GET {path} HTTP/1.0\r\nHost: localhost\r\nAuthorization: Bearer {token}\r\n\r\n");
+    stream.write_all(request.as_bytes()).await.ok()?;
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).await.ok()?;
+    answer.split(' ').nth(1)?.parse().ok()
+}
+
+async fn wait_for_status(path: &str, token: &str, status: Option<u16>) {
+    let answered = async {
+        while get(path, token).await != status {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    with_timeout(path, answered).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn member_serves_http_with_the_bearer_tokens_in_its_files() {
+    const TOKENS: [&str; 2] = ["the-first-bearer-token", "the-second-bearer-token"];
+    let (addresses, file) = (free_addresses(2), tempfile::NamedTempFile::new().unwrap());
+    let variables = [
+        ("FOUNDER", &*addresses[0]),
+        ("DANGER_HOLDERS_GONE", "true"),
+        ("HTTP", &*addresses[1]),
+        ("HTTP_READER_TOKEN_FILE", file.path().to_str().unwrap()),
+    ];
+    let Some(_) = run_with(&[&variables]) else { return };
+    let path = std::env::var("LEASEHOLD_HTTP_READER_TOKEN_FILE").unwrap();
+
+    let error = leasehold::from_env().await.unwrap_err().to_string();
+    assert!(error.contains("LEASEHOLD_HTTP_READER_TOKEN_FILE") && error.contains("is empty"), "{error}");
+
+    // As PowerShell saves it.
+    std::fs::write(&path, format!("\u{feff}{}\r\n", TOKENS[0])).unwrap();
+    let cluster = leasehold::from_env().await.unwrap();
+    wait_for_status("/readyz?rollout", TOKENS[0], Some(200)).await;
+    wait_for_status("/v1/status", TOKENS[0], Some(200)).await;
+    assert!(cluster.allows_rollout());
+    assert_eq!(get("/v1/status", TOKENS[1]).await, Some(401));
+
+    std::fs::write(&path, TOKENS[1]).unwrap();
+    wait_for_status("/v1/status", TOKENS[1], Some(200)).await;
+    assert_eq!(get("/v1/status", TOKENS[0]).await, Some(401));
+
+    drop(cluster);
+    wait_for_status("/livez", TOKENS[1], None).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,5 +1,6 @@
 use std::{sync::Arc, time::Duration};
 use leasehold::Lease;
+use tracing_subscriber::{filter::{LevelFilter, Targets}, prelude::*};
 
 async fn relay(lease: Arc<Lease>) {
     while !lease.is_recalled() {
@@ -16,7 +17,10 @@ async fn report(lease: Arc<Lease>) {
 
 #[tokio::main]
 async fn main() -> leasehold::Result<()> {
-    tracing_subscriber::fmt().with_max_level(tracing_subscriber::filter::LevelFilter::WARN).init();
+    let (log, _flushes_at_exit) = tracing_appender::non_blocking(std::io::stderr());
+    let levels = Targets::new().with_default(LevelFilter::WARN).with_target("openraft", LevelFilter::ERROR);
+    tracing_subscriber::fmt().with_writer(log).finish().with(levels).init();
+
     let cluster = leasehold::from_env().await?;
     cluster.lease("relay").singleton(relay)?;
     cluster.lease("report").cron("*/5 * * * * *").singleton(report)?;

@@ -7,7 +7,7 @@
 //! | --- | --- | --- | --- |
 //! | `leasehold_acquire_seconds` | histogram | `outcome` | the duration of an acquisition, from the call to its result: `granted`, `held`, `already_ran`, `missed`, `timed_out`, `unavailable`, `unknown`, `refused` or `stopped` |
 //! | `leasehold_held` | gauge | | the leases in this process, including lost ones that are not dropped yet |
-//! | `leasehold_ended_total` | counter | `reason` | the leases that ended: `released`, `renewal_timeout`, `renewal_rejected`, `revoked`, `transferred`, `clock_went_back`, `cluster_lost` or `stopped` |
+//! | `leasehold_ended_total` | counter | `reason` | the leases that ended: `released`, `renewal_timeout`, `renewal_rejected`, `revoked`, `transferred`, `clock_went_back`, `no_progress`, `cluster_lost` or `stopped` |
 //! | `leasehold_renewals_total` | counter | `outcome` | the renewals of leases and waiters: `extended`, `rejected`, or `unanswered` and sent again |
 //! | `leasehold_late_renewals_total` | counter | | the leases that were renewed with less than a third of their ttl left |
 //! | `leasehold_overload_total` | counter | | the requests that an agent has refused because it was overloaded |
@@ -129,6 +129,7 @@ pub(crate) fn count_ended_lease(reason: &LossReason) {
         LossReason::Revoked { .. } => "revoked",
         LossReason::Transferred { .. } => "transferred",
         LossReason::ClockWentBack { .. } => "clock_went_back",
+        LossReason::NoProgress { .. } => "no_progress",
         LossReason::ClusterLost => "cluster_lost",
         LossReason::AgentStopped | LossReason::ClientClosed | LossReason::AccessClosed => "stopped",
     };

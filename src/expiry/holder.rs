@@ -87,6 +87,11 @@ pub enum LossReason {
     AccessClosed,
     /// The holder released the lease.
     Released,
+    /// The work showed no progress within [`hold_at_most`](crate::leases::LeaseRequest::hold_at_most), and didn't end in its grace period.
+    NoProgress {
+        /// That limit.
+        limit: Duration,
+    },
 }
 
 impl Diagnose for LossReason {
@@ -104,6 +109,12 @@ impl Diagnose for LossReason {
                 "find the deadlock or the blocking calls in all of its threads, then acquire the lease \
                  again",
             ),
+            Self::NoProgress { limit } => {
+                text!["its work showed no progress for {limit:?}, and did not end when it was recalled"].help(
+                    "find where the work is stuck; if it is only slow, raise `hold_at_most` (--hold-at-most), or renew the lease \
+                     after each step",
+                )
+            }
             Self::RenewalRejected => text!["renewal rejected"]
                 .because(
                     "the lease had already expired, was released elsewhere with its lease id, or the system \

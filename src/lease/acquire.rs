@@ -29,6 +29,7 @@ use super::{
     Lease, Waiters,
     acquisition::{Acquisition, HolderOptions, OnWait, RequestOptions},
     cancel_on_drop::OpenCancels,
+    hold_limit::HoldLimit,
     job::JobOptions,
     renewer::RenewalPolicy,
     requested_names::RequestedNames,
@@ -61,6 +62,7 @@ const USE_ACCESS: &str = "give the RaftLease to Access::read_write as WriteLease
 /// | [`without_renewal`](Self::without_renewal) | renewed | leaves the renewals to the caller |
 /// | [`manual_release`](Self::manual_release) | a drop releases, too | only a call releases the lease |
 /// | [`grace_period`](Self::grace_period) | none | how long the lease stays valid when its agent or client stops |
+/// | [`hold_at_most`](Self::hold_at_most) | no limit | how long the work may go without progress |
 /// | [`watchdog`](Self::watchdog) | none | kills this process before anybody else gets a lease that it still has |
 /// | [`ends_with_process`](Self::ends_with_process) | after the ttl | frees the name as soon as this process has ended |
 /// | [`yield_to`](Self::yield_to) | nobody | the waiters that recall the lease |
@@ -82,6 +84,7 @@ pub struct LeaseRequest {
     wait_at_most: Option<Duration>,
     metadata: Bytes,
     pub(super) policy: RenewalPolicy,
+    pub(super) hold_limit: HoldLimit,
     is_guard: bool,
     has_watchdog: bool,
     ends_with_process: bool,
@@ -103,6 +106,7 @@ impl LeaseRequest {
             wait_at_most: None,
             metadata: Bytes::new(),
             policy: RenewalPolicy::DEFAULT,
+            hold_limit: HoldLimit::default(),
             is_guard: false,
             has_watchdog: false,
             ends_with_process: false,
@@ -206,7 +210,7 @@ impl LeaseRequest {
     /// ```
     pub fn grace_period(mut self, span: Duration) -> Self {
         self.policy.set_grace_period(span.min(TTL_MAX));
-        self
+        self.grace_period_at_limit(Some(span.min(TTL_MAX)))
     }
 
     /// Protects a resource that checks no tokens, such as an embedded database: *before anybody else gets this lease, the program has
@@ -500,6 +504,9 @@ impl LeaseRequest {
             let cause = text!["a LeaseGuard can't end with its process, because any process can use it"];
             return Err(AcquireError::Refused { name, detail: cause.help(USE_ACCESS).to_string() });
         }
+        if let Some(fault) = HoldLimit::fault(self.hold_limit.span) {
+            return Err(AcquireError::Refused { name, detail: fault.to_string() });
+        }
         let timing = self.context.requester.timing();
         let ttl = self.ttl.unwrap_or(timing.ttl);
 
@@ -554,6 +561,7 @@ impl LeaseRequest {
                 kill_timer,
                 ends_with_process: self.ends_with_process,
                 yield_to: self.yield_to,
+                hold_limit: self.hold_limit,
             },
             ttl,
             limit: TimeLimit::new(self.wait_at_most, wait),

@@ -102,6 +102,10 @@ impl LeaseContext {
         }
 
         tracing::error!(%name, %error, "this process can't get the lease, and does no more work under it");
+        self.end_wait(error);
+    }
+
+    pub(super) fn end_wait(&self, error: Error) {
         lock(&self.loops.failure).get_or_insert(error);
         self.loops.has_failed.notify_one();
     }
@@ -126,7 +130,8 @@ impl ClusterHandle {
     /// expire. In a simulation, only the simulated process ends.
     ///
     /// # Errors
-    /// The refusal that has ended a singleton or a shard worker, or [`StartError::StoppedItself`] with the reason why the agent has
+    /// The refusal that has ended a singleton or a shard worker, the loss of
+    /// [stuck work](crate::leases::LeaseRequest::hold_at_most) that goes on, or [`StartError::StoppedItself`] with the reason why the agent has
     /// [stopped](crate::Agent::stopped). It is closed then, too.
     pub async fn wait(&self) -> Result<(), Error> {
         self.wait_boxed().await
@@ -169,8 +174,9 @@ impl ClusterHandle {
         })
     }
 
-    /// Resolves with the error that has ended a loop. Cancel-safe.
-    async fn loop_failure(&self) -> Error {
+    /// Resolves with the error that has ended a loop. Cancel-safe. Only for `wait` of each language.
+    #[doc(hidden)]
+    pub async fn loop_failure(&self) -> Error {
         let loops = &self.context.loops;
         loop {
             if let Some(error) = lock(&loops.failure).take() {

@@ -10,6 +10,7 @@
 //! | Who may release a lease, and when? | `release_rule.rs`; during an outage, `background_release.rs` |
 //! | How does a lease end with its process? | `will_slots.rs`, `will_executor.rs` |
 //! | When does a waiter recall a holder? | `yielding.rs` |
+//! | What ends the lease of stuck work? | `hold_limit.rs` |
 //! | How does a request reach the cluster? | `command_queue.rs`, `requester.rs`, `attempts.rs` |
 //! | Which methods do agents and clients share? | `cluster.rs`, `admin.rs`, `watch.rs` |
 //! | How does a scheduled job get its slot? | `job/` |
@@ -32,6 +33,7 @@ mod fence;
 mod fenced_object;
 mod grant;
 mod grant_polls;
+mod hold_limit;
 mod job;
 mod loops;
 mod pending_releases;
@@ -175,8 +177,9 @@ pub struct Lease {
     has_grace_period: bool,
     /// See [`recall`](Self::recall).
     is_asked_back: AtomicBool,
-    /// Whether `state` has a [`Yielding`](yielding::Yielding). So other leases take no lock to find that out.
-    may_yield: bool,
+    /// Whether `state` has a [`Yielding`](yielding::Yielding) or a [`Progress`](hold_limit::Progress). So other leases take no lock to
+    /// find that out.
+    has_recallers: bool,
     /// Only for the run of a job. Boxed because it is rare.
     run: Option<Box<job::Run>>,
 }
@@ -210,7 +213,7 @@ impl Lease {
         crate::metrics::add_held_leases(1.0);
         let (needs_release, exit_code) = (AtomicBool::new(true), AtomicI32::new(0));
         let has_grace_period = policy.grace_period().is_some();
-        let (is_asked_back, may_yield) = (AtomicBool::new(false), false);
+        let (is_asked_back, has_recallers) = (AtomicBool::new(false), false);
         Some(Self {
             context,
             grant,
@@ -219,7 +222,7 @@ impl Lease {
             exit_code,
             has_grace_period,
             is_asked_back,
-            may_yield,
+            has_recallers,
             run: None,
         })
     }
@@ -349,6 +352,8 @@ impl Lease {
     /// Renews the lease now, in addition to the renewals in the background. Cancel-safe: after dropping the future,
     /// the lease may be renewed or not.
     ///
+    /// With [`hold_at_most`](LeaseRequest::hold_at_most), each call shows progress, whatever its result.
+    ///
     /// # Errors
     /// [`RenewError::Lost`] if the lease is lost. [`RenewError::Unavailable`] if no leader answered within a third of
     /// the ttl: then the lease is valid until its deadline.
@@ -359,6 +364,7 @@ impl Lease {
     fn renew_boxed(&self) -> BoxFuture<'_, Result<(), RenewError>> {
         Box::pin(async move {
             self.check()?;
+            self.note_progress();
             let unavailable = |failure: RequestError| RenewError::Unavailable {
                 name: self.name().clone(),
                 detail: failure.into(),

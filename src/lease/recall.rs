@@ -34,14 +34,15 @@ impl Lease {
         self.state.wake_observers();
     }
 
-    /// Whether to stop working. That has four causes:
+    /// Whether to stop working. That has five causes:
     ///
     /// - The lease has ended.
     /// - It has a [grace period](crate::leases::LeaseRequest::grace_period), and its agent or client stops.
     /// - It [yields](crate::leases::LeaseRequest::yield_to) to a waiter.
+    /// - Its work has shown no progress [for too long](crate::leases::LeaseRequest::hold_at_most).
     /// - The future of its [singleton](crate::leases::LeaseRequest::singleton) has returned, so its threads and tasks should end, too.
     ///
-    /// In the last three cases it is still valid, so finish the work, and release or drop the lease.
+    /// In the last four cases it is still valid, so finish the work, and release or drop the lease.
     ///
     /// The run of a scheduled job that gets `true` counts as interrupted. If it finishes its work all the same, end it with
     /// [`release_with_exit_code(0)`](Self::release_with_exit_code).
@@ -59,6 +60,7 @@ impl Lease {
         is_stopping
             || self.is_asked_back.load(Ordering::Acquire)
             || self.is_yielding()
+            || self.is_overdue()
             || self.check().is_err()
     }
 
@@ -91,9 +93,8 @@ impl Lease {
                 None => pending().await,
             }
         };
-        let end = self
-            .state
-            .ended_or(|| self.is_asked_back.load(Ordering::Acquire).then_some(LossReason::Released));
+        let is_asked_back = || self.is_asked_back.load(Ordering::Acquire) || self.is_overdue();
+        let end = self.state.ended_or(|| is_asked_back().then_some(LossReason::Released));
         runtime::select2(runtime::select2(stop, waiter), end).await;
     }
 

@@ -79,6 +79,23 @@ impl Lease {
             .inspect_err(|_| self.needs_release.store(true, Ordering::Release))
     }
 
+    /// Gives up a grant under which no work has begun. Unlike a release, that spends no slot of a job. Only for the Python package.
+    #[doc(hidden)]
+    pub fn cancel_grant(&self) {
+        self.state.disarm();
+        // Before the request is sent (rule L1).
+        self.state.end(LossReason::Released);
+        if self.needs_release.swap(false, Ordering::AcqRel) {
+            // Before the removal, so that a stop which waits for the removal finds the task.
+            let (requester, cancel) = (self.context.requester.clone(), Call::cancel(self.grant.id));
+            self.context.requester.spawn(Box::pin(async move {
+                // Without an answer, the lease expires.
+                cancel.send(&*requester, RELEASE_TIMEOUT).await;
+            }));
+            self.context.renewer.remove(&self.grant.id);
+        }
+    }
+
     /// See [`release`](Self::release).
     pub(crate) fn release_boxed(&self) -> BoxFuture<'_, Result<Released, ReleaseError>> {
         self.release_with(None)

@@ -52,7 +52,7 @@ pub(super) struct ReleasePolicy {
 pub(super) enum Standing {
     /// It was valid until the trigger.
     Valid,
-    /// A revocation or a stop has ended it, while its renewals were answered.
+    /// A revocation, a stop or `hold_at_most` has ended it, while its renewals were answered.
     Withdrawn,
     /// It has ended in this process for another reason, usually because no renewal was answered. Or `guard` has dropped its work.
     Lost,
@@ -83,6 +83,7 @@ impl Standing {
             None | Some(LossReason::Released | LossReason::AccessClosed) => Self::Valid,
             Some(LossReason::Revoked { .. } | LossReason::Transferred { .. }) => Self::Withdrawn,
             Some(LossReason::AgentStopped | LossReason::ClientClosed) => Self::Withdrawn,
+            Some(LossReason::NoProgress { .. }) => Self::Withdrawn,
             Some(LossReason::ClusterLost) => Self::ClusterLost,
             Some(_) => Self::Lost,
         }

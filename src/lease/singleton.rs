@@ -41,6 +41,7 @@ impl LeaseRequest {
     /// | the lease is lost, or [yields](Self::yield_to) | the loop waits for the work, releases, and queues again |
     /// | the work returns | it releases, and queues again after 1 s |
     /// | the work returns an [error](WorkResult), or panics | it logs that, releases, and queues again after a pause that doubles from 1 to 30 s |
+    /// | the work is [stuck](Self::hold_at_most) | it drops the future, and pauses as after an error |
     /// | the agent or client stops | the stop recalls the lease, and waits for the work |
     /// | the cluster refuses the request for good | the loop logs that and ends, and so does [`wait`](crate::ClusterHandle::wait) |
     ///

@@ -29,7 +29,7 @@ use tokio::sync::Notify;
 
 use self::watchdog::Watchdog;
 pub(crate) use self::watchdog::{Watchdogs, check_watchdog_ttl, watchdog_timer};
-use super::yielding::Yielding;
+use super::{hold_limit::Progress, yielding::Yielding};
 use crate::{
     expiry::holder::{HolderExpiry, LossReason},
     runtime::{self, BoxFuture, Either, clock::Clock, injected_bug::injected},
@@ -64,6 +64,7 @@ struct Observers {
     ended: Notify,
     watchdog: Option<Box<Mutex<Watchdog>>>,
     yielding: OnceLock<Arc<Yielding>>,
+    progress: OnceLock<Arc<Progress>>,
     /// See [`LeaseState::guard`].
     has_dropped_work: AtomicBool,
     /// Whether the work of a loop runs under the lease. Its end also notifies `ended`.
@@ -104,6 +105,14 @@ impl LeaseState {
 
     pub(super) fn yielding(&self) -> Option<Arc<Yielding>> {
         self.lock().observers.as_ref()?.yielding.get().cloned()
+    }
+
+    pub(super) fn set_progress(&self, progress: Arc<Progress>) {
+        self.lock().observers.get_or_insert_default().progress.get_or_init(|| progress);
+    }
+
+    pub(super) fn progress(&self) -> Option<Arc<Progress>> {
+        self.lock().observers.as_ref()?.progress.get().cloned()
     }
 
     /// How long the lease lives without a renewal.

@@ -53,7 +53,8 @@ impl TermEnd {
             return Self::Returned;
         }
 
-        if has_error {
+        // The pause after a failure lets another replica take over from stuck work.
+        if has_error || matches!(loss, Some(LossReason::NoProgress { .. })) {
             return Self::Failed;
         }
 
@@ -99,24 +100,44 @@ impl Terms {
     /// [`AcquireError`] if the request fails for good.
     pub fn next<'a>(&'a mut self, request: &'a LeaseRequest) -> BoxFuture<'a, Result<Lease, AcquireError>> {
         Box::pin(async move {
+            loop {
+                if let Some(lease) = self.step(request).await? {
+                    return Ok(lease);
+                }
+            }
+        })
+    }
+
+    /// As [`next`](Self::next), but returns `None` when a slot of a job begins. So only a caller that still runs asks for that slot.
+    pub fn step<'a>(
+        &'a mut self,
+        request: &'a LeaseRequest,
+    ) -> BoxFuture<'a, Result<Option<Lease>, AcquireError>> {
+        Box::pin(async move {
             // Two terms of one process would share its files and connections, and no lease keeps them apart.
             if let Some(lease) = &self.lease {
                 runtime::select2(lease.work_ended(), request.context.renewer.wait_for_recall()).await;
             }
 
             request.report(LoopState::Asks);
-            #[cfg(feature = "cron")]
-            let lease = match self.next_slot(request).await? {
-                Some(lease) => lease,
-                None => self.next_turn(request).await?,
-            };
-            #[cfg(not(feature = "cron"))]
-            let lease = self.next_turn(request).await?;
-
+            let Some(lease) = self.acquire(request).await? else { return Ok(None) };
             request.report(LoopState::Works);
             (self.term, self.lease) = (Some(Stopwatch::start()), Some(lease.state.clone()));
-            Ok(lease)
+            Ok(Some(lease))
         })
+    }
+
+    async fn acquire(&mut self, request: &LeaseRequest) -> Result<Option<Lease>, AcquireError> {
+        #[cfg(feature = "cron")]
+        {
+            if self.slots.is_none() {
+                self.slots = SlotLoop::begin(request).await?;
+            }
+            if let Some(slots) = &mut self.slots {
+                return slots.next(request).await;
+            }
+        }
+        self.next_turn(request).await.map(Some)
     }
 
     /// For a request without a schedule.
@@ -150,18 +171,6 @@ impl Terms {
                 Err(error) => tracing::debug!(%error, "a lease was not acquired; asking again"),
             }
             let _ = runtime::timeout(RETRY_PAUSE, renewer.wait_for_recall()).await;
-        }
-    }
-
-    /// `None` if the request has no schedule.
-    #[cfg(feature = "cron")]
-    async fn next_slot(&mut self, request: &LeaseRequest) -> Result<Option<Lease>, AcquireError> {
-        if self.slots.is_none() {
-            self.slots = SlotLoop::begin(request).await?;
-        }
-        match &mut self.slots {
-            Some(slots) => slots.next(request).await.map(Some),
-            None => Ok(None),
         }
     }
 
@@ -264,15 +273,16 @@ async fn run<Fut: Future<Output: WorkResult>>(
 ) -> Ended<Fut::Output> {
     let mut work = Box::pin(work);
     let mut grace = pin!(async {
-        // A stop counts the grace period itself, and ends the lease after it.
-        let lost_in_stop = async {
-            // Work that has released its lease may still wait for the answer.
-            if lease.lost().await.reason == LossReason::Released {
-                return pending().await;
+        // A stop and `hold_at_most` count the grace period themselves, and end the lease after it.
+        let lost_after_grace = async {
+            match lease.lost().await.reason {
+                // Work that has released its lease may still wait for the answer.
+                LossReason::Released => pending().await,
+                LossReason::NoProgress { .. } => {}
+                _ => lease.context.renewer.wait_for_recall().await,
             }
-            lease.context.renewer.wait_for_recall().await;
         };
-        runtime::select2(runtime::sleep(grace_period.min(TTL_MAX)), lost_in_stop).await;
+        runtime::select2(runtime::sleep(grace_period.min(TTL_MAX)), lost_after_grace).await;
     });
 
     let output = match runtime::select2(work.as_mut(), runtime::interruption(lease.lost())).await {

@@ -190,7 +190,7 @@ impl Lease {
             is_asked_back: self.is_asked_back.load(Ordering::Acquire).into(),
             run: None,
             has_grace_period: self.has_grace_period,
-            may_yield: false,
+            has_recallers: false,
         }
     }
 
@@ -250,6 +250,9 @@ impl Lease {
                 ) {
                     if let Some(yielding) = self.state.yielding() {
                         lease.begin_yielding(yielding.waiters.clone());
+                    }
+                    if let Some(progress) = self.progress() {
+                        lease.follow_progress(progress);
                     }
                     return TransferError::NoSuchWaiter { name, to, lease: Box::new(lease) };
                 }

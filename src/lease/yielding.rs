@@ -162,7 +162,7 @@ impl Lease {
         let yielding =
             Arc::new(Yielding { waiters, successor: OnceLock::new(), recall: CancellationToken::new() });
         self.state.set_yielding(yielding.clone());
-        self.may_yield = true;
+        self.has_recallers = true;
 
         let cluster = ClusterHandle::of(self.context.clone());
         let name = self.name().clone();
@@ -174,7 +174,7 @@ impl Lease {
 
     /// `None` unless the request has asked to yield.
     pub(super) fn yielding(&self) -> Option<Arc<Yielding>> {
-        if self.may_yield { self.state.yielding() } else { None }
+        if self.has_recallers { self.state.yielding() } else { None }
     }
 
     /// Whether a waiter has recalled the lease.

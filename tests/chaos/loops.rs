@@ -43,9 +43,9 @@ impl Terms {
     }
 }
 
-/// The program of each replica: work that lasts, work that gives its lease back at once, a job, and shards.
+/// The program of each replica: work that lasts, work that gives its lease back at once, work that hangs, a job, and shards.
 fn start_loops(cluster: &ClusterHandle, replica: usize, terms: &Terms) {
-    let [relays, polls, reports, shards] = [(); 4].map(|()| terms.clone());
+    let [relays, polls, hangs, reports, shards] = [(); 5].map(|()| terms.clone());
     let relay = move |lease: Arc<Lease>| {
         relays.note("relay", replica);
         async move { lease.recalled().await }
@@ -53,6 +53,10 @@ fn start_loops(cluster: &ClusterHandle, replica: usize, terms: &Terms) {
     let poll = move |lease: Arc<Lease>| {
         polls.note("poll", replica);
         async move { lease.release_shared().await.map(drop) }
+    };
+    let hang = move |_| {
+        hangs.note("stuck", replica);
+        std::future::pending::<()>()
     };
     let report = move |_| {
         reports.note("report", replica);
@@ -65,6 +69,7 @@ fn start_loops(cluster: &ClusterHandle, replica: usize, terms: &Terms) {
 
     cluster.lease("relay").singleton(relay).unwrap();
     cluster.lease("poll").singleton(poll).unwrap();
+    cluster.lease("stuck").hold_at_most(S).grace_period(S).ttl(2 * S).singleton(hang).unwrap();
     cluster.lease("report").cron("*/4 * * * * *").singleton(report).unwrap();
     cluster.shards("orders", SHARDS as u32).start(consume).unwrap();
 }
@@ -101,7 +106,7 @@ async fn start_members(sim: &Sim, terms: &Terms) {
 async fn check_work(sim: &Sim, terms: &Terms) -> Result<(), String> {
     const SPAN: Duration = Duration::from_secs(20);
     sim.expect_progress(SPAN).await;
-    let counts = ["relay", "poll", "report", "shard"].map(|name| terms.of(name).len());
+    let counts = ["relay", "poll", "stuck", "report", "shard"].map(|name| terms.of(name).len());
     if counts.contains(&0) {
         return Err(format!("a loop has not worked: {counts:?}"));
     }

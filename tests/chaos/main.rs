@@ -15,6 +15,7 @@
 //! | `mixed_releases.rs` | agents are upgraded while the cluster runs, and go back |
 //! | `schedules.rs` | each slot of a schedule runs once, with outages, new clusters and wrong clocks |
 //! | `loops.rs` | loops work whenever the cluster grants, in any order of starts |
+//! | `stuck_work.rs` | `hold_at_most` and a revocation move stuck work to another replica |
 //! | `shards.rs` | each shard has one owner, and the workers get equal shares |
 //! | `loss_before_grant.rs` | a holder is told of its loss before the next grant |
 //! | `cancellation.rs` | an error promises that nothing is held only when that is certain |
@@ -106,6 +107,7 @@ mod shrink;
 mod singleton;
 mod slow_links;
 mod slow_parts;
+mod stuck_work;
 mod swarm;
 mod takeover;
 mod time_limits;

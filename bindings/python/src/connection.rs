@@ -16,6 +16,7 @@ use leasehold::{
     select::{Either, select2},
 };
 use pyo3::prelude::*;
+use tokio::runtime::Runtime;
 
 use crate::{
     closing::Closable,
@@ -81,6 +82,10 @@ impl Connection {
         let closable = Closable::new(inner);
         lock(&process.connections.open).insert(key, closable.clone());
         Self(Arc::new(Shared { process, key, closable, permit_waits: PermitWaits::default() }))
+    }
+
+    pub(crate) fn runtime(&self) -> &'static Runtime {
+        &self.0.process.runtime
     }
 
     pub(crate) fn closable(&self) -> &Arc<Closable> {

@@ -186,6 +186,7 @@ fn reason_name(reason: &LossReason) -> &'static str {
         LossReason::Revoked { .. } => "revoked",
         LossReason::Transferred { .. } => "transferred",
         LossReason::ClockWentBack { .. } => "clock_went_back",
+        LossReason::NoProgress { .. } => "no_progress",
         LossReason::ClusterLost => "cluster_lost",
         LossReason::AgentStopped | LossReason::ClientClosed => "stopped",
         _ => "other",

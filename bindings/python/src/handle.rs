@@ -9,6 +9,7 @@ use leasehold::{
     errors::ReadError,
     leases::{HolderInfo, LeaseRequest, Mode, Name, WaiterInfo, Waiters},
     members::MemberReport,
+    select::{Either, select2},
 };
 use pyo3::{exceptions::PyValueError, prelude::*};
 
@@ -37,6 +38,7 @@ pub(crate) struct AcquireOptions {
     permits: Option<u32>,
     lock_delay: f64,
     renew: bool,
+    hold_at_most: Option<f64>,
     watchdog: bool,
     ends_with_process: bool,
     /// The shortest holding time of a lease that yields.
@@ -65,10 +67,14 @@ impl AcquireOptions {
             .request(connection)
             .mode(mode)
             .grace_period(GRACE_PERIOD)
+            .grace_period_at_limit(None)
             .metadata(self.metadata)
             .lock_delay(duration(self.lock_delay)?);
         if let Some(ttl) = self.ttl {
             request = request.ttl(duration(ttl)?);
+        }
+        if let Some(span) = self.hold_at_most {
+            request = request.hold_at_most(duration(span)?);
         }
         if let Some(expression) = &self.cron {
             request = request.cron(expression);
@@ -175,7 +181,7 @@ impl Handle {
         Terms::new(py, self.open_connection(py)?, names, options)
     }
 
-    /// Waits for a close. Fails if an agent stops itself before.
+    /// Waits for a close. Fails if an agent stops itself before, or if stuck work goes on.
     fn ended(&self, py: Python<'_>) -> PyResult<Call> {
         let connection = self.connection()?;
         Call::start(py, async move {
@@ -185,8 +191,9 @@ impl Handle {
                     None => std::future::pending().await,
                 }
             };
-            match connection.until_closed(stopped).await {
-                Some(reason) if !connection.is_closing() => {
+            match connection.until_closed(select2(connection.loop_failure(), stopped)).await {
+                Some(Either::First(error)) => Err(error.into()),
+                Some(Either::Second(reason)) if !connection.is_closing() => {
                     Err(Failure::rejected(Diagnostic::of("the agent has stopped").because(reason)))
                 }
                 _ => Ok(()),

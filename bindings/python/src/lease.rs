@@ -285,6 +285,13 @@ impl Lease {
         }
     }
 
+    /// For a grant that the program has not got.
+    pub(crate) fn cancel_grant(self) {
+        if let Ok(shared) = self.shared.get() {
+            shared.lease().cancel_grant();
+        }
+    }
+
     pub(crate) fn is_job(&self) -> bool {
         self.slot.is_some()
     }
@@ -421,6 +428,12 @@ impl Lease {
             }
             Ok::<_, leasehold::Error>(())
         })
+    }
+
+    /// Whether `hold_at_most` has ended it, so its work has had its grace period.
+    fn is_stuck(&self) -> bool {
+        let loss = self.shared.get().ok().and_then(|shared| shared.lease().check().err());
+        loss.is_some_and(|lost| matches!(lost.reason, LossReason::NoProgress { .. }))
     }
 
     /// The work of a loop runs from now on.

@@ -26,7 +26,6 @@ use crate::{
     lease::Lease,
     process::ProcessBound,
     reports::WorkerFields,
-    watch::Stream,
 };
 
 #[derive(FromPyObject)]
@@ -34,6 +33,7 @@ use crate::{
 pub(crate) struct JoinOptions {
     ttl: Option<f64>,
     grace_period: Option<f64>,
+    hold_at_most: Option<f64>,
     address: Option<String>,
     program: Option<String>,
     join_within: Option<f64>,
@@ -49,6 +49,9 @@ impl JoinOptions {
         }
         if let Some(span) = self.grace_period {
             request = request.grace_period(duration(span)?);
+        }
+        if let Some(span) = self.hold_at_most {
+            request = request.hold_at_most(duration(span)?);
         }
         if let Some(address) = &self.address {
             request = request.address(address);
@@ -76,8 +79,6 @@ pub(crate) struct ShardWorker {
 
 struct Shared {
     worker: shards::ShardWorker,
-    /// The worker is not its source, because others use the worker while a call waits for the next shard.
-    stream: Stream<(), Lease>,
     connection: Connection,
     has_work: bool,
     /// When the worker must have joined, and the error after that.
@@ -108,14 +109,15 @@ impl Shared {
         Ok(())
     }
 
-    async fn next(&self) -> Result<Option<shards::Shard>, Failure> {
+    /// The shard stays with the worker, which gives it to others if Python never takes it.
+    async fn ready(&self) -> Result<bool, Failure> {
         self.joined().await?;
-        match self.worker.next().await {
+        match self.worker.ready().await {
             // A stop is no failure of a loop.
             Err(ShardError::Stopped { .. }) if self.has_work && self.connection.stops_for_good().await => {
-                Ok(None)
+                Ok(false)
             }
-            next => Ok(next?),
+            is_ready => Ok(is_ready?),
         }
     }
 }
@@ -140,9 +142,9 @@ impl ShardWorker {
 
         let has_work = options.has_work;
         Call::start(py, async move {
-            let worker = request.join_in_background()?;
-            let (stream, has_joined) = (Stream::new(()), AtomicBool::new(false));
-            let shared = Shared { worker, stream, connection, has_work, join_limit, has_joined };
+            let worker = request.join_in_background(has_work)?;
+            let shared =
+                Shared { worker, connection, has_work, join_limit, has_joined: AtomicBool::new(false) };
 
             // A loop waits by itself, so that no start of a program depends on a majority.
             if !has_work {
@@ -167,26 +169,18 @@ impl ShardWorker {
     /// Returns false when the worker has left.
     fn fill(&self, py: Python<'_>) -> PyResult<Call> {
         let shared = self.shared()?.clone();
-        Call::start(py, async move {
-            let Shared { stream, connection, .. } = &*shared;
-            let _turn = stream.source.lock().await;
-            let lease = |shard| Lease::of_shard(shard, connection.clone());
-            Ok::<_, Failure>(stream.is_ready() || stream.put(shared.next().await?.map(lease)))
-        })
+        Call::start(py, async move { shared.ready().await })
     }
 
     /// A tuple with the lease of the next shard, or `None` if none is ready.
     fn take(&self) -> PyResult<Option<(Lease,)>> {
-        Ok(self.shared()?.stream.take().map(|lease| (lease,)))
+        let Shared { worker, connection, .. } = &**self.shared()?;
+        Ok(worker.try_next().map(|shard| (Lease::of_shard(shard, connection.clone()),)))
     }
 
-    /// Call it after every `fill` was cancelled.
     fn leave(&self, py: Python<'_>) -> PyResult<Call> {
         let shared = self.shared()?.clone();
         Call::start_to_finish(py, async move {
-            let _turn = shared.stream.source.lock().await;
-            // Python has never seen this shard, so it would not release it.
-            drop(shared.stream.take());
             shared.worker.leave().await;
             Ok::<_, Failure>(())
         })

@@ -1,6 +1,9 @@
 //! [`Terms`]: the leases of a singleton, as a stream. The library decides when to ask for each.
 
-use std::sync::Arc;
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use leasehold::{errors::AcquireError, loops};
 use pyo3::prelude::*;
@@ -64,9 +67,27 @@ impl Terms {
     }
 }
 
+/// A blocked event loop would keep the name for ever, and never begin its work. It asks again when it runs.
+async fn cancel_unless_taken(shared: Weak<Shared>, mut has_term: watch::Receiver<bool>, ttl: Duration) {
+    #[expect(clippy::disallowed_methods, reason = "decides only when a grant without work is given up")]
+    let is_late = tokio::time::timeout(ttl, has_term.changed()).await.is_err();
+    if is_late
+        && let Some(shared) = shared.upgrade()
+        && let Some(lease) = shared.stream.take()
+    {
+        tracing::warn!(
+            target: "leasehold",
+            "the work under {:?} has not begun within {ttl:?}, so this process gives the lease back; find the call that blocks its \
+             event loop",
+            shared.names.first()
+        );
+        lease.cancel_grant();
+    }
+}
+
 #[pymethods]
 impl Terms {
-    /// Waits for the end of the present term, and then for the next lease. Returns false when the agent or client has stopped.
+    /// Waits for the end of the present term, and then for the next lease or slot. Returns false when the agent or client has stopped.
     fn fill(&self, py: Python<'_>) -> PyResult<Call> {
         let shared = self.shared()?.clone();
         let (request, mode, waiter_tests) =
@@ -82,10 +103,14 @@ impl Terms {
                 if connection.is_closing() && connection.stops_for_good().await {
                     return Ok(false);
                 }
-                let next = terms.next(&request);
+                let next = terms.step(&request);
                 match connection.permit_waits().watch(connection, names.first(), mode, next).await {
-                    Ok(lease) => {
-                        return Ok(stream.put(Some(Lease::new(lease, connection.clone(), waiter_tests))));
+                    Ok(None) => return Ok(true),
+                    Ok(Some(lease)) => {
+                        let (ttl, taken) = (lease.ttl(), has_term.subscribe());
+                        stream.put(Some(Lease::new(lease, connection.clone(), waiter_tests)));
+                        connection.runtime().spawn(cancel_unless_taken(Arc::downgrade(&shared), taken, ttl));
+                        return Ok(true);
                     }
                     Err(AcquireError::Stopped { .. }) if connection.stops_for_good().await => {
                         return Ok(false);
@@ -100,6 +125,14 @@ impl Terms {
     /// A tuple with the next lease, or `None` if none is ready.
     fn take(&self) -> PyResult<Option<(Lease,)>> {
         Ok(self.shared()?.stream.take().map(|lease| (lease,)))
+    }
+
+    /// Gives up a lease that is ready.
+    fn cancel_grant(&self) -> PyResult<()> {
+        if let Some(lease) = self.shared()?.stream.take() {
+            lease.cancel_grant();
+        }
+        Ok(())
     }
 
     /// Call it before the next `fill`.

@@ -125,6 +125,7 @@ impl Acquisition {
         if let Some(waiters) = &self.holder.yield_to {
             lease.begin_yielding(waiters.clone());
         }
+        lease.begin_hold_limit(self.holder.hold_limit);
         Attempt::Granted(lease)
     }
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::{
-    lease::{Waiters, renewer::RenewalPolicy},
+    lease::{Waiters, hold_limit::HoldLimit, renewer::RenewalPolicy},
     runtime::KillTimer,
     state_machine::SlotRequest,
     types::{AgentName, Mode, Name, NameSet},
@@ -39,4 +39,5 @@ pub(in crate::lease) struct HolderOptions {
     pub(in crate::lease) kill_timer: Option<KillTimer>,
     pub(in crate::lease) ends_with_process: bool,
     pub(in crate::lease) yield_to: Option<Waiters>,
+    pub(in crate::lease) hold_limit: HoldLimit,
 }

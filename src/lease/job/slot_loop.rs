@@ -7,7 +7,7 @@ use std::{mem::DropGuard, time::Duration};
 
 use chrono::SecondsFormat;
 
-use super::{CLOCK_POLL, Schedule};
+use super::{CLOCK_POLL, Schedule, sleep_until};
 use crate::{
     error::AcquireError,
     lease::{Lease, LeaseRequest, TermEnd, terms::RETRY_PAUSE},
@@ -52,14 +52,21 @@ impl SlotLoop {
         Ok(Some(Self { schedule, name, began_unix_ms, settled_unix_ms, last: None, retry_after: None }))
     }
 
-    /// Waits until this process gets a slot. Cancel-safe.
-    pub(in crate::lease) async fn next(&mut self, request: &LeaseRequest) -> Result<Lease, AcquireError> {
+    /// Waits until this process gets a slot. Returns `None` instead after each wait for the next one. Cancel-safe.
+    pub(in crate::lease) async fn next(
+        &mut self,
+        request: &LeaseRequest,
+    ) -> Result<Option<Lease>, AcquireError> {
         let renewer = &request.context.renewer;
         loop {
+            let has_waited = self.last.is_some();
             if let Either::First(()) =
                 runtime::select2(renewer.wait_for_recall(), self.wait_for_slot(request)).await
             {
                 return Err(request.clone().validate(true)?.stop_error());
+            }
+            if has_waited {
+                return Ok(None);
             }
 
             request.wait_for_default_ttl().await;
@@ -82,7 +89,8 @@ impl SlotLoop {
             match result {
                 Ok(lease) => {
                     self.settle(slot);
-                    return Ok(lease.in_slot(&self.schedule, slot));
+                    warn_of_overrun(&lease, slot);
+                    return Ok(Some(lease.in_slot(&self.schedule, slot)));
                 }
                 Err(AcquireError::AlreadyRan { run, .. }) if !run.has_failed() => self.settle(slot),
                 Err(error @ (AcquireError::AlreadyRan { .. } | AcquireError::SlotMissed { .. })) => {
@@ -145,6 +153,16 @@ impl SlotLoop {
         );
         self.settled_unix_ms = slot.start_unix_ms;
     }
+}
+
+/// Logs it at the end of the slot if the run still holds its lease. The loop itself says nothing until the run has ended.
+fn warn_of_overrun(lease: &Lease, slot: Slot) {
+    let (name, state) = (lease.name().clone(), lease.state().clone());
+    lease.context.requester.spawn_abortable(Box::pin(async move {
+        if let Either::Second(()) = runtime::select2(state.lost(), sleep_until(slot.end_unix_ms)).await {
+            tracing::warn!("the run of {name:?} has outlasted {slot}; no later slot runs until it ends");
+        }
+    }));
 }
 
 /// Waits while this machine's wall clock is in the slot. So a clock that was ahead doesn't stall the loop when it is set back.

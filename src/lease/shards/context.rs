@@ -35,7 +35,10 @@ pub(super) struct WorkerContext {
     pub(super) ttl: Option<Duration>,
     pub(super) program: Option<AgentName>,
     pub(super) grace_period: Duration,
+    pub(super) hold_at_most: Option<Duration>,
     pub(super) ends_with_process: bool,
+    /// Whether a loop takes its shards. Then the worker knows on which of them work has begun.
+    pub(super) has_loop: bool,
     /// Whether a stop of the agent or client waits for the work on its shards.
     pub(super) delays_stop: bool,
     pub(super) state: watch::Sender<WorkerState>,
@@ -53,6 +56,8 @@ pub(super) struct WorkerState {
     pub(super) presence: Option<Arc<Lease>>,
     /// Whether the worker was admitted with this presence.
     pub(super) is_admitted: bool,
+    /// Whether the loop of the worker has left a shard waiting, and has not run since.
+    pub(super) is_blocked: bool,
 }
 
 impl WorkerContext {
@@ -105,8 +110,13 @@ impl WorkerContext {
                     "a worker can't join, because another lease or waiter covers this name"
                 );
             });
-        } else if self.delays_stop {
-            request = request.grace_period(self.grace_period);
+        } else {
+            if self.delays_stop {
+                request = request.grace_period(self.grace_period);
+            }
+            if let Some(span) = self.hold_at_most {
+                request = request.hold_at_most(span).grace_period_at_limit(Some(self.grace_period));
+            }
         }
 
         Terms::default().next(&request).await.map_err(|error| match error {

@@ -22,7 +22,7 @@ pub(super) fn log_change(
     let kinds = [
         (
             here,
-            "shards keep failing in this program; the worker offers them to the others, and tries them again after growing pauses",
+            "shards keep failing in this program, or were taken from it; the worker offers them to the others, and tries them again after growing pauses",
         ),
         (
             everywhere,

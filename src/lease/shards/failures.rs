@@ -4,6 +4,8 @@
 //! another worker gets it. When a pause has passed, it withdraws the report, and the assignment may bring the shard back. Each
 //! failure doubles the pause.
 //!
+//! A shard that is revoked, or whose work is stuck, is reported at once.
+//!
 //! A program may also end each shard after a batch, and must then get it again after a second. So an end without a clear error counts
 //! as a failure only if another worker is there to take the shard, and seems to do better.
 //!
@@ -61,6 +63,8 @@ pub(super) enum Outcome {
     Dropped(Token),
     /// The program has released it with an error, or has panicked.
     Failed,
+    /// An operator or `hold_at_most` has taken it away. The cluster may keep the lease until this time.
+    Stuck(Moment),
 }
 
 /// What a worker needs to know of the others.
@@ -133,6 +137,7 @@ impl Failures {
         let has_failed = match outcome {
             Outcome::Interrupted => false,
             Outcome::Failed => true,
+            Outcome::Stuck(_) => others.has_substitute(),
             Outcome::Released(token) | Outcome::Dropped(token) => {
                 let last = self.released.insert(shard, token).filter(|_| others.has_substitute());
                 last.is_some_and(|last| {
@@ -163,10 +168,18 @@ impl Failures {
         let reports = others.failures_of_others(shard) as u32;
         let least = if reports > 0 { REPORTED_FROM + reports - 1 } else { 1 };
         let count = before.map_or(1, |row| row.count.saturating_add(1)).max(least);
-        self.rows.insert(shard, Row { count, ended: now, lasted });
+
+        // Work sticks after any time, so a row of three would never come. The report must last until another worker can get the name.
+        let row = match outcome {
+            Outcome::Stuck(expiry) => {
+                Row { count: count.max(REPORTED_FROM), ended: expiry.max(now), lasted: Duration::ZERO }
+            }
+            _ => Row { count, ended: now, lasted },
+        };
+        self.rows.insert(shard, row);
         self.report.trial.take_if(|_| is_trial);
-        if count < REPORTED_FROM {
-            return doubled_pause(count);
+        if row.count < REPORTED_FROM {
+            return doubled_pause(row.count);
         }
         self.report.failed.insert(shard);
         Duration::ZERO

@@ -55,34 +55,52 @@ impl Inbox {
 
     /// See [`ShardWorker::next`](super::ShardWorker::next).
     pub(super) async fn take(&self) -> Result<Option<Shard>, ShardError> {
+        while self.ready().await? {
+            if let Some(shard) = self.try_take() {
+                return Ok(Some(shard));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Waits until a shard is there. False if the program has left the group. Cancel-safe.
+    pub(super) async fn ready(&self) -> Result<bool, ShardError> {
         let mut contents = self.contents.subscribe();
         loop {
             self.looked.notify_one();
-            if let Some(end) = contents.borrow_and_update().end.clone() {
-                return end.map(|()| None);
-            }
-            let mut first = None;
-            self.contents.send_if_modified(|contents| {
-                first = contents.shards.pop_first();
-                first.is_some()
-            });
-            match first {
-                Some((_, shard)) if !shard.is_recalled() => return Ok(Some(shard)),
-                Some(_) => {}
-                None => {
-                    // The sender lives as long as `self`.
-                    let _ = contents.changed().await;
+            {
+                let contents = contents.borrow_and_update();
+                if let Some(end) = contents.end.clone() {
+                    return end.map(|()| false);
+                }
+                if !contents.shards.is_empty() {
+                    return Ok(true);
                 }
             }
+
+            // The sender lives as long as `self`.
+            let _ = contents.changed().await;
         }
     }
 
-    /// Resolves when shards have waited for [`UNTAKEN_MAX`], and the program has not looked for one. Cancel-safe.
-    pub(super) async fn neglected(&self) {
+    /// `None` also if the first shard is recalled already.
+    pub(super) fn try_take(&self) -> Option<Shard> {
+        let mut first = None;
+        self.contents.send_if_modified(|contents| {
+            if contents.end.is_none() {
+                first = contents.shards.pop_first();
+            }
+            first.is_some()
+        });
+        first.map(|(_, shard)| shard).filter(|shard| !shard.is_recalled())
+    }
+
+    /// Resolves when shards have waited for this long, and the program has not looked for one. Cancel-safe.
+    pub(super) async fn neglected(&self, patience: Duration) {
         let mut contents = self.contents.subscribe();
         loop {
             drop(contents.wait_for(|contents| !contents.shards.is_empty()).await);
-            let has_looked = runtime::timeout(UNTAKEN_MAX, self.looked.notified()).await.is_ok();
+            let has_looked = runtime::timeout(patience, self.looked.notified()).await.is_ok();
             if !has_looked && !contents.borrow().shards.is_empty() {
                 return;
             }

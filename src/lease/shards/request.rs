@@ -13,7 +13,7 @@ use super::{
     status::FailureReport,
 };
 use crate::{
-    lease::{ClusterHandle, WorkResult, terms::GRACE_PERIOD},
+    lease::{ClusterHandle, WorkResult, hold_limit::HoldLimit, terms::GRACE_PERIOD},
     runtime::{self, watch},
     types::{
         AgentName,
@@ -64,6 +64,7 @@ impl ClusterHandle {
             group,
             ttl: None,
             grace_period: GRACE_PERIOD,
+            hold_at_most: None,
             address: None,
             program: None,
             ends_with_process: false,
@@ -77,6 +78,7 @@ impl ClusterHandle {
 /// | --- | --- | --- |
 /// | [`ttl`](Self::ttl) | the agent's (10 s) | how long the shards of a dead worker wait |
 /// | [`grace_period`](Self::grace_period) | 10 s | how long the worker may take to give a shard back |
+/// | [`hold_at_most`](Self::hold_at_most) | no limit | how long the work on a shard may go without progress |
 /// | [`address`](Self::address) | none | where the other workers can reach this one |
 /// | [`program`](Self::program) | the agent or client | which requests may pass a set that waits for this worker |
 /// | [`ends_with_process`](Self::ends_with_process) | after the ttl | moves the shards as soon as this process has ended |
@@ -87,6 +89,7 @@ pub struct ShardRequest {
     group: Result<Group, ShardError>,
     ttl: Option<Duration>,
     grace_period: Duration,
+    hold_at_most: Option<Duration>,
     address: Option<String>,
     program: Option<String>,
     ends_with_process: bool,
@@ -106,6 +109,14 @@ impl ShardRequest {
     /// Hazard: a program that hangs delays each move by this time and a ttl.
     pub fn grace_period(mut self, span: Duration) -> Self {
         self.grace_period = span;
+        self
+    }
+
+    /// [Limits the time without progress](crate::leases::LeaseRequest::hold_at_most) on each shard. Show progress by renewing the
+    /// shard's [lease](Shard::lease). A shard that is lost in this way goes to another worker, if there is one, and [`start`](Self::start)
+    /// drops its future.
+    pub fn hold_at_most(mut self, span: Duration) -> Self {
+        self.hold_at_most = Some(span);
         self
     }
 
@@ -142,7 +153,10 @@ impl ShardRequest {
         F: Fn(Arc<Shard>) -> Fut + Send + Sync + 'static,
         Fut: Future<Output: WorkResult + Debug> + Send,
     {
-        ShardWorker::start(Arc::new(WorkerContext { delays_stop: true, ..self.validate()? }), work)
+        ShardWorker::start(
+            Arc::new(WorkerContext { delays_stop: true, has_loop: true, ..self.validate()? }),
+            work,
+        )
     }
 
     /// Joins the group, for a program that takes each shard from [`ShardWorker::next`]. Waits without a limit for the cluster, and for leases and waiters on a subtree above the group's names. It
@@ -153,23 +167,28 @@ impl ShardRequest {
     /// # Errors
     /// [`ShardError`] if an option is invalid, the group has another count, or the cluster refuses the worker.
     pub async fn join(self) -> Result<ShardWorker, ShardError> {
-        let worker = self.join_in_background()?;
+        let worker = self.join_in_background(false)?;
         worker.joined().await?;
         Ok(worker)
     }
 
-    /// As [`join`](Self::join), without the wait. Only for the Python package.
+    /// As [`join`](Self::join), without the wait. A worker that `has_loop` begins the work of each shard that it takes. Only for the
+    /// Python package.
     #[doc(hidden)]
-    pub fn join_in_background(self) -> Result<ShardWorker, ShardError> {
-        Ok(ShardWorker::spawn(Arc::new(self.validate()?)))
+    pub fn join_in_background(self, has_loop: bool) -> Result<ShardWorker, ShardError> {
+        Ok(ShardWorker::spawn(Arc::new(WorkerContext { has_loop, ..self.validate()? })))
     }
 
     fn validate(self) -> Result<WorkerContext, ShardError> {
-        let Self { cluster, group, ttl, grace_period, address, program, ends_with_process } = self;
+        let Self { cluster, group, ttl, grace_period, hold_at_most, address, program, ends_with_process } =
+            self;
         let (group, timing) = (group?, cluster.timing());
         timing.check_ttl(ttl.unwrap_or(timing.ttl))?;
         if grace_period > TTL_MAX {
             return Err(ShardError::InvalidGracePeriod { span: grace_period });
+        }
+        if let Some(fault) = HoldLimit::fault(hold_at_most) {
+            return Err(ShardError::Refused { group: group.name().clone(), detail: fault.to_string() });
         }
         if let Some(address) = &address
             && (address.len() > ADDRESS_BYTES_MAX || address.chars().any(char::is_control))
@@ -186,8 +205,10 @@ impl ShardRequest {
             ttl,
             program: program.map(AgentName::new).transpose()?,
             grace_period,
+            hold_at_most,
             ends_with_process,
             delays_stop: false,
+            has_loop: false,
             state: watch::Sender::new(WorkerState::default()),
             report: watch::Sender::new(FailureReport::default()),
             inbox: Inbox::new(),

@@ -16,6 +16,7 @@ use super::{
     group::GroupName,
     shard::DROPPED,
     shard_set::ShardSet,
+    status::FailureReport,
     view::OwnView,
 };
 use crate::{
@@ -43,6 +44,8 @@ pub(super) struct ShardLeases<'a> {
     busy: ShardSet,
     /// Resolves with each of those at the end of its work.
     late_work: FuturesUnordered<BoxFuture<'a, u32>>,
+    /// The report of `failures` that the log has last described.
+    logged: FailureReport,
     /// For the warnings of shards that fail here, and of those that fail everywhere.
     log_limits: [LogLimit; 2],
 }
@@ -79,9 +82,9 @@ enum Wake {
 
 impl<'a> ShardLeases<'a> {
     pub(super) fn new(context: &'a WorkerContext) -> Self {
-        let (slots, futures, failures, ended, busy, late_work) = Default::default();
+        let (slots, futures, failures, ended, busy, late_work, logged) = Default::default();
         let log_limits = [LogLimit::new(), LogLimit::new()];
-        Self { context, slots, futures, failures, ended, busy, late_work, log_limits }
+        Self { context, slots, futures, failures, ended, busy, late_work, logged, log_limits }
     }
 
     /// Runs until the worker fails. Cancel-safe.
@@ -129,7 +132,9 @@ impl<'a> ShardLeases<'a> {
         }
         let assigned = view.shards_for(&context.group, context.id);
         for (index, slot) in &mut self.slots {
-            if slot.token.is_some_and(|token| !view.has_lease(*index, token)) {
+            if state.is_blocked && !slot.has_work() {
+                slot.recall(context, *index);
+            } else if slot.token.is_some_and(|token| !view.has_lease(*index, token)) {
                 // The view is older than the grant, or the lease has ended.
             } else if !assigned.contains(index) {
                 slot.recall(context, *index);
@@ -140,7 +145,10 @@ impl<'a> ShardLeases<'a> {
             }
         }
         let retry_in = self.failures.poll(assigned.is_empty(), &others, now);
-        self.publish_report(&others, now);
+        self.publish_report(state.is_blocked, &others, now);
+        if state.is_blocked {
+            return retry_in;
+        }
 
         let acquiring = self.slots.values().filter(|slot| slot.token.is_none()).count();
         let wanted = assigned.into_iter().filter(|index| {
@@ -159,19 +167,23 @@ impl<'a> ShardLeases<'a> {
     }
 
     /// Tells the other workers which shards this one doesn't want.
-    fn publish_report(&mut self, others: &OwnView<'_>, now: Moment) {
+    fn publish_report(&mut self, is_blocked: bool, others: &OwnView<'_>, now: Moment) {
         let mut new = self.failures.report().clone();
-        new.failed.extend(&self.busy);
-        new.trial.take_if(|shard| self.busy.contains(shard));
+        if new != self.logged {
+            log_change(&self.context.group, &self.logged, &new, others, &mut self.log_limits, now);
+            self.logged.clone_from(&new);
+        }
 
-        self.context.report.send_if_modified(|report| {
-            let has_changed = *report != new;
-            if has_changed {
-                log_change(&self.context.group, report, &new, others, &mut self.log_limits, now);
-                *report = new;
-            }
-            has_changed
-        });
+        // These have not failed, but can't begin here.
+        let mut unwanted = self.busy.clone();
+        if is_blocked {
+            let is_idle = |index: &u32| !self.slots.get(index).is_some_and(Slot::has_work);
+            unwanted.extend((0..self.context.group.count()).filter(is_idle));
+        }
+        new.trial.take_if(|shard| unwanted.contains(shard));
+        new.failed.extend(unwanted);
+
+        self.context.report.send_if_modified(|report| std::mem::replace(report, new) != *report);
     }
 
     /// Keeps the slot of a shard that has ended for this long, unless it is recalled.
@@ -242,11 +254,24 @@ impl Drop for ShardLeases<'_> {
 }
 
 impl Slot {
+    fn has_work(&self) -> bool {
+        self.lease.as_ref().is_some_and(|lease| lease.has_work())
+    }
+
     /// A shard that the program has not taken is released at once.
     fn recall(&mut self, context: &WorkerContext, index: u32) {
         self.recall.cancel();
         self.unconfirmed = None;
         context.inbox.withdraw(index);
+    }
+}
+
+/// Whether an operator or `hold_at_most` has ended the lease.
+fn is_stuck(lease: &Lease) -> bool {
+    match lease.state().peek_end() {
+        Some(LossReason::Revoked { reason, .. }) => reason != LossReason::LEFT_TO_EXPIRE,
+        Some(LossReason::Transferred { .. } | LossReason::NoProgress { .. }) => true,
+        _ => false,
     }
 }
 
@@ -298,6 +323,9 @@ async fn hold(context: &WorkerContext, lease: Arc<Lease>, recall: CancellationTo
     }
     let is_released = lease.check().is_err_and(|lost| lost.reason == LossReason::Released);
     let outcome = match (is_released && !recall.is_cancelled(), lease.exit_code()) {
+        (false, _) if is_stuck(&lease) && !recall.is_cancelled() => {
+            Outcome::Stuck(lease.state().held_until())
+        }
         (false, _) => Outcome::Interrupted,
         (true, 0) => Outcome::Released(lease.token()),
         (true, DROPPED) => Outcome::Dropped(lease.token()),

@@ -44,7 +44,7 @@ async fn run(context: &WorkerContext) {
         let reason = runtime::race(inbox.closed(), |_| LeaveReason::Closed)
             .or(stay_present(context), |Err(error)| LeaveReason::Failed(error))
             .or(leases.follow_assignment(), |Err(error)| LeaveReason::Failed(error))
-            .or(inbox.neglected(), |()| LeaveReason::Neglected)
+            .or(neglected(context), |()| LeaveReason::Neglected)
             .await;
         match reason {
             LeaveReason::Closed => {}
@@ -62,6 +62,28 @@ async fn run(context: &WorkerContext) {
         if let Either::First(_) = runtime::select2(inbox.closed(), inbox.wanted()).await {
             return;
         }
+    }
+}
+
+/// Resolves when the worker must leave, because the program takes no shards. A blocked loop only gives up those that it hasn't begun,
+/// because the call that blocks it may be the work on the others.
+async fn neglected(context: &WorkerContext) {
+    if !context.has_loop {
+        return context.inbox.neglected(UNTAKEN_MAX).await;
+    }
+
+    loop {
+        let patience = context.ttl.unwrap_or(context.cluster.timing().ttl).min(UNTAKEN_MAX);
+        context.inbox.neglected(patience).await;
+        tracing::warn!(
+            group = %context.group.name(),
+            "the program has not begun a shard for {patience:?}, so the worker takes no new ones until it runs again; find the call that \
+             blocks its runtime or event loop"
+        );
+        context.state.send_modify(|state| state.is_blocked = true);
+
+        context.inbox.wanted().await;
+        context.state.send_modify(|state| state.is_blocked = false);
     }
 }
 

@@ -1,6 +1,6 @@
 //! [`ShardWorker`]: a program's handle of its worker. The work is done in `task.rs`.
 
-use std::{fmt, sync::Arc};
+use std::{fmt, pin::pin, sync::Arc};
 
 use super::{Shard, ShardError, WorkerInfo, context::WorkerContext, task};
 use crate::{
@@ -51,6 +51,8 @@ use crate::{
 /// | a recalled shard isn't released | its lease is lost when the grace period ends; the next owner starts when it is dropped, or has expired |
 /// | a shard is dropped or released, early or after a loss | it is assigned again after about a second, usually to the same worker |
 /// | the program fails at a shard | the worker retries it, and then another worker gets it: see [`Shard`] |
+/// | a shard is revoked, or its work is [stuck](super::ShardRequest::hold_at_most) | another worker gets it, if there is one; after `start`, this one takes it again only when the old work has ended |
+/// | the runtime of `start` is blocked for a ttl | the worker keeps the shards that it has begun, and leaves all others to the other workers until it runs again |
 /// | a request for a subtree above the group waits | it waits until all workers have left, and new workers wait behind it with a warning |
 /// | a shard waits 15 s for a call of `next` | the worker leaves the group and logs a warning; it joins again at the next call |
 /// | the agent or client stops before [`leave`](Self::leave) | after `start`, the stop recalls the shards, and waits; after `join`, they are lost at once, and those that aren't dropped within 1 s expire |
@@ -97,8 +99,13 @@ impl ShardWorker {
             shard.lease().begin_work();
             let (shard, work) = (Arc::new(shard), work.clone());
             Spawner::current().spawn(async move {
-                let result = run_and_log(shard.lease().name(), || work(shard.clone())).await;
-                shard.handle_return(result.is_err());
+                let lease = shard.lease();
+                let work = pin!(run_and_log(lease.name(), || work(shard.clone())));
+                match runtime::select2(work, runtime::interruption(lease.lost_without_progress())).await {
+                    Either::First(result) => shard.handle_return(result.is_err()),
+                    // The work is dropped before its end, so it may leave threads behind.
+                    Either::Second(()) => lease.leave_to_expire(),
+                }
             });
         };
         spawner.spawn(worker.clone().hand_out(begin));
@@ -139,6 +146,19 @@ impl ShardWorker {
     /// [`ShardError`] if the worker can't go on: the same in every call. It leaves the group, and recalls its shards.
     pub async fn next(&self) -> Result<Option<Shard>, ShardError> {
         self.context.inbox.take().await
+    }
+
+    /// Waits until [`try_next`](Self::try_next) may have a shard, and leaves that with the worker. False after [`leave`](Self::leave).
+    /// Only for the Python package.
+    #[doc(hidden)]
+    pub async fn ready(&self) -> Result<bool, ShardError> {
+        self.context.inbox.ready().await
+    }
+
+    /// Only for the Python package.
+    #[doc(hidden)]
+    pub fn try_next(&self) -> Option<Shard> {
+        self.context.inbox.try_take()
     }
 
     /// Leaves the group, and recalls all shards. Waits until each one is released or its grace period has ended. So call it before

@@ -110,7 +110,8 @@ class Background:
         for loop in list(self._loops):
             loop.end()
 
-        terms = list(self._terms)
+        # Stuck work has had its grace period.
+        terms = [term for term in list(self._terms) if not term.lease._native.is_stuck()]
         for term in terms:
             term.lease._native.recall()
         return terms, max(0.0, self._grace_end - time.monotonic())

@@ -120,6 +120,7 @@ class Cluster:
         permits: int | None = None,
         lock_delay: Duration = 0.0,
         renew: bool = True,
+        hold_at_most: Duration | None = None,
         cron: str | None = None,
         timezone: str | None = None,
         retry_failed: bool = False,
@@ -140,6 +141,9 @@ class Cluster:
         - `lock_delay`: for how many seconds nobody can acquire the name after its lease has expired.
         - `renew`: whether the lease is renewed in the background. Otherwise call `Lease.extend`, or drop the lease
           and let it expire.
+        - `hold_at_most`: for how many seconds the work may go without progress, from the grant and from each call of
+          `Lease.extend`. Then the lease is recalled. After 10 more seconds it is lost, and isn't renewed, so that
+          another process can go on. Stuck work may wake up later, so add a fence or the watchdog.
         - `cron`: makes it a scheduled job, which many hosts try to run. Each slot, from one time of the schedule to the
           next, runs at most once. Give five fields as in a crontab, or six with the second first. The first acquire in
           a slot gets the lease, and all others get `AlreadyRan`. The run has failed if its `with` block raises an
@@ -180,6 +184,7 @@ class Cluster:
             "permits": permits,
             "lock_delay": seconds(lock_delay),
             "renew": renew,
+            "hold_at_most": seconds(hold_at_most),
             "watchdog": watchdog,
             "ends_with_process": ends_with_process,
             **yield_options(yield_to, yield_after),
@@ -277,6 +282,7 @@ class Cluster:
         *,
         ttl: Duration | None = None,
         grace_period: Duration | None = None,
+        hold_at_most: Duration | None = None,
         address: str | None = None,
         join_within: Duration | None = None,
         ends_with_process: bool = False,
@@ -288,6 +294,7 @@ class Cluster:
           worker joins in the background, and `wait` raises the errors below.
         - `ttl`: after how many seconds the shards of a dead worker move. The default is that of the cluster.
         - `grace_period`: how many seconds the worker has to release a recalled shard, 10 by default. Then it is lost.
+        - `hold_at_most`: as for `lock`, with this grace period. A shard that is lost in this way goes to another worker.
         - `address`: text that the others get from `owner_of`, to send requests to this worker.
         - `join_within`: raises `Unavailable` if the cluster doesn't answer for so many seconds. By default, it waits.
         - `ends_with_process`: the shards move as soon as this process has ended. `lock` has the hazards.
@@ -300,7 +307,7 @@ class Cluster:
 
             worker = client.shards("orders", 16, consume)
         """
-        options = _join_options(ttl, grace_period, address, join_within, ends_with_process)
+        options = _join_options(ttl, grace_period, hold_at_most, address, join_within, ends_with_process)
         return self._worker(wait(self._join(group, count, work, options)), work)
 
     async def ashards(
@@ -311,12 +318,13 @@ class Cluster:
         *,
         ttl: Duration | None = None,
         grace_period: Duration | None = None,
+        hold_at_most: Duration | None = None,
         address: str | None = None,
         join_within: Duration | None = None,
         ends_with_process: bool = False,
     ) -> ShardWorker:
         """`shards` for asyncio."""
-        options = _join_options(ttl, grace_period, address, join_within, ends_with_process)
+        options = _join_options(ttl, grace_period, hold_at_most, address, join_within, ends_with_process)
         return self._worker(await result(self._join(group, count, work, options)), work)
 
     def _join(self, group: str, count: int, work: object, options: dict[str, Any]) -> _native.Call[_native.ShardWorker]:
@@ -456,7 +464,8 @@ class Cluster:
         """Waits for SIGTERM or Ctrl-C, and then closes. It ends a program whose work runs in singletons or shards.
 
         Only this call handles those signals, and only in the main thread. It also returns after a close. It raises the
-        refusal that has ended a singleton or a shard worker, and `Rejected` if the agent has stopped itself.
+        refusal that has ended a singleton or a shard worker, and `Rejected` if the agent has stopped itself. It raises
+        `LeaseLost` if work still runs half a ttl after `hold_at_most` has ended its lease. Let that end the process.
         """
         refuse_blocking_loop("`wait()`", "`await cluster.wait_async()`")
         try:
@@ -558,6 +567,7 @@ def _checked_token(token: int) -> int:
 def _join_options(
     ttl: Duration | None,
     grace_period: Duration | None,
+    hold_at_most: Duration | None,
     address: str | None,
     join_within: Duration | None,
     ends_with_process: bool,
@@ -565,6 +575,7 @@ def _join_options(
     return {
         "ttl": seconds(ttl),
         "grace_period": seconds(grace_period),
+        "hold_at_most": seconds(hold_at_most),
         "address": address,
         "program": _program_of_run(),
         "join_within": timeout_seconds(join_within),

@@ -80,6 +80,7 @@ class LeaseLost(Error):
         "revoked",
         "transferred",
         "clock_went_back",
+        "no_progress",
         "cluster_lost",
         "stopped",
         "forked",

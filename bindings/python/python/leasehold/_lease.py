@@ -116,7 +116,8 @@ class Lease:
     def recalled(self) -> Recalled:
         """An event that is set when the work should end: the lease has ended, or its holder is asked to give it back.
 
-        A waiter asks that of a lock with `yield_to`, and the group asks it of a shard. Then the lease is still valid.
+        A waiter asks that of a lock with `yield_to`, the group asks it of a shard, and `hold_at_most` of work
+        without progress. Then the lease is still valid.
 
         The run of a scheduled job that finds it set counts as interrupted. If it finishes its work all the same, end it
         with `release(0)`.
@@ -124,7 +125,10 @@ class Lease:
         return Recalled(self._native)
 
     def extend(self) -> None:
-        """Renews the lease now, so that it is valid for another ttl. Only necessary with `renew=False`."""
+        """Renews the lease now, so that it is valid for another ttl.
+
+        That is only necessary with `renew=False`, and to show progress with `hold_at_most`.
+        """
         _events.wait(self._native.renew())
 
     async def aextend(self) -> None:

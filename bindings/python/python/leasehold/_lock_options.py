@@ -26,6 +26,7 @@ class _LeaseOptions(_CampaignOptions, total=False):
     permits: int | None
     lock_delay: Duration
     renew: bool
+    hold_at_most: Duration | None
     retry_failed: bool
     timezone: str | None
     program: str | None

@@ -26,6 +26,9 @@ from ._watch import _Stream
 if TYPE_CHECKING:
     from ._background import Background
 
+_LOOK_SECONDS = 0.1
+"""How often a thread looks whether the event loop that it waits for has ended."""
+
 
 def check_work(work: object) -> None:
     """Refuses what would otherwise fail only in its first term."""
@@ -72,8 +75,7 @@ class Singleton(_Stream[Lease]):
 
     def _stop_iterating(self) -> None:
         self.close()
-        # Python has never seen this lease, so it would not release it.
-        self._terms.take()
+        self._terms.cancel_grant()
 
 
 class Loop:
@@ -85,6 +87,7 @@ class Loop:
         self._event_loop = asyncio._get_running_loop()
         self._event_loop_thread = threading.get_ident()
         self._own_event_loop = OwnEventLoop(name)
+        self._last_event_loop: asyncio.AbstractEventLoop | None = None
         self._task: asyncio.Task[None] | None = None
         self._forget_event_loop: Callable[[], object] | None = None
 
@@ -137,14 +140,30 @@ class Loop:
         """A new thread for each term, so that no broken connection of one term reaches the next."""
         term = None
         with self._reporting_refusal():
-            term = self._begin_term(call, has_lease=_events.wait(call))
+            goes_on = _events.wait(call)
+            self._wait_for_last_event_loop()
+            term = self._begin_term(call, goes_on=goes_on)
             self._ask()
         if term is not None:
             threading.current_thread().name = term.lease.name
             term.run(self._work, self._hand_over)
 
+    def _wait_for_last_event_loop(self) -> None:
+        """Work that has returned an awaitable will do so again, so it takes no lease while that event loop is blocked."""
+        if (loop := self._last_event_loop) is None:
+            return
+
+        has_run = threading.Event()
+        with suppress(RuntimeError):  # It is closed.
+            loop.call_soon_threadsafe(has_run.set)
+        while loop.is_running() and not has_run.wait(_LOOK_SECONDS):
+            pass
+
     def _hand_over(self, term: Term, awaitable: Awaitable[object]) -> None:
-        start = partial(term.start_on, begin=lambda: awaitable)
+        def start(loop: asyncio.AbstractEventLoop) -> None:
+            self._last_event_loop = loop
+            term.start_on(loop, lambda: awaitable)
+
         if self._event_loop is not None and self._event_loop.is_running():
             start(self._event_loop)
         else:
@@ -154,12 +173,12 @@ class Loop:
         with self._reporting_refusal():
             while True:
                 call = self._leases._fill()
-                if term := self._begin_term(call, has_lease=await _events.result(call)):
+                if term := self._begin_term(call, goes_on=await _events.result(call)):
                     term.start_on(event_loop, partial(self._work, term.lease))
 
-    def _begin_term(self, call: _native.Call[bool], *, has_lease: bool) -> Term | None:
+    def _begin_term(self, call: _native.Call[bool], *, goes_on: bool) -> Term | None:
         self._leases._calls.discard(call)
-        if not has_lease:
+        if not goes_on:
             raise Cancelled
 
         # An agent that tries to leave accepts no lease, but may go on.

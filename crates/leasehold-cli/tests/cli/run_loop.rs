@@ -51,3 +51,27 @@ fn loop_ends_if_its_command_is_missing() {
     let agent = SingleAgent::start(LONG_TTL);
     start(&agent, &["/no/such/command"]).wait().assert(127, &["/no/such/command"]);
 }
+
+#[test]
+fn command_beyond_its_limit_gets_sigterm_and_keeps_its_exit_code() {
+    let agent = SingleAgent::start(LONG_TTL);
+    let output = agent.output(&["run", "relay", "--hold-at-most", "300ms", "--", "sleep", "1000"]);
+    assert_eq!(output.code, 143, "{output:?}");
+    assert!(output.stderr.contains("--hold-at-most"), "{output:?}");
+
+    let refused = agent.output(&["run", "relay", "--hold-at-most", "0s", "--", "true"]);
+    assert!(refused.code == 2 && refused.stderr.contains("give a longer time"), "{refused:?}");
+}
+
+#[test]
+fn stuck_command_is_killed_and_another_host_goes_on() {
+    let agent = SingleAgent::start(LONG_TTL);
+    let flags = ["run", "relay", "--loop", "--hold-at-most", "3s", "--grace", "1s", "--"];
+    let stuck = agent.spawn(&[&flags[..], &["sh", "-c", "trap '' TERM; echo begun; sleep 1000"]].concat());
+    wait_for_lines(&stuck, 1);
+
+    let healthy = start(&agent, &["sh", "-c", SERVICE]);
+    wait_for_lines(&healthy, 1);
+    wait_for("the reason", || stuck.stderr().contains("showed no progress for 3s").then_some(()));
+    agent.wait_for_waiters("relay", 1);
+}

@@ -141,6 +141,10 @@ async fn acquire_and_run(mut args: RunArgs, reporter: &Reporter) -> Result<Exit,
     if args.ttl.is_some_and(|ttl| ttl.is_zero()) {
         return Err(CliError::usage("a ttl of 0 is too short").help("try --ttl 10s, or leave --ttl out"));
     }
+    if args.hold_at_most.is_some_and(|span| span.is_zero()) {
+        return Err(CliError::usage("--hold-at-most 0 would end each command at once")
+            .help("give a longer time, or leave it out"));
+    }
     if args.watchdog && !cfg!(target_os = "linux") {
         return Err(CliError::usage("--watchdog needs a timer that only Linux has")
             .help("run the command on Linux, or protect its storage with a fence"));

@@ -108,6 +108,9 @@ impl RequestedNames {
         if let Some(ttl) = args.ttl {
             request = request.ttl(ttl);
         }
+        if let Some(span) = args.hold_at_most {
+            request = request.hold_at_most(span).grace_period_at_limit(args.grace);
+        }
         if let Some(delay) = args.lock_delay {
             request = request.lock_delay(delay);
         }

@@ -82,6 +82,7 @@ pub(super) async fn supervise(
         reporter,
         signal_target: args.forward_signals,
         linger: args.linger,
+        hold_at_most: args.hold_at_most,
         cut_short: None,
         terminal,
         lends_unasked,
@@ -134,6 +135,7 @@ enum Event {
     Guard(Option<FromGuard>),
     Signal(Signal),
     LeaseLost(LeaseLost),
+    Recalled,
     Timer,
 }
 
@@ -143,6 +145,8 @@ struct Supervisor<'a> {
     reporter: &'a Reporter,
     signal_target: SignalTarget,
     linger: Option<Duration>,
+    /// `None` without a limit, and after its recall.
+    hold_at_most: Option<Duration>,
     /// The processes that the command's success has left behind, if they were ended before they had finished.
     cut_short: Option<String>,
     terminal: Option<Terminal>,
@@ -209,7 +213,10 @@ impl Supervisor<'_> {
                     Either::Second(never) => match never {},
                 }
             };
+            let has_limit = self.hold_at_most.is_some() && !is_lost;
+            let recall = async { if has_limit { lease.recalled().await } else { pending().await } };
             let event = race(loss, Event::LeaseLost)
+                .or(recall, |()| Event::Recalled)
                 .or(self.guard.next_message(), Event::Guard)
                 .or(signals.next(), Event::Signal)
                 .or(timer, |()| Event::Timer)
@@ -220,6 +227,7 @@ impl Supervisor<'_> {
                 Event::Guard(Some(message)) => self.handle_message(message),
                 Event::Signal(signal) => self.handle_signal(signal),
                 Event::LeaseLost(lost) => self.handle_loss(&lost),
+                Event::Recalled => self.handle_recall(),
                 Event::Timer => {}
             }
         }
@@ -273,6 +281,16 @@ impl Supervisor<'_> {
         }
     }
 
+    /// A command learns of a recall only by a signal. It keeps its exit code if it ends within the grace period.
+    fn handle_recall(&mut self) {
+        let Some(limit) = self.hold_at_most.take() else { return };
+        if self.lease.check().is_ok() {
+            self.reporter
+                .note(&format!("the command has run for {limit:?} (--hold-at-most), and gets SIGTERM"));
+            self.forward(Signal::TERM);
+        }
+    }
+
     fn handle_loss(&mut self, lost: &LeaseLost) {
         self.is_lost = true;
         self.reporter.lost(&format!("{}; the command is being ended", describe_error(lost)));
@@ -282,7 +300,7 @@ impl Supervisor<'_> {
             LossReason::Revoked { .. } | LossReason::Transferred { .. } | LossReason::ClusterLost => {
                 self.guard.end_command();
             }
-            // The next holder may have the lease already.
+            // The next holder may have the lease already, or the command has had its grace period.
             _ => self.guard.kill(),
         }
     }

@@ -21,7 +21,7 @@ pub use self::{
     watches::{WatchRecord, WatchSession, WatchedNames},
 };
 pub(crate) use self::{
-    clusters::{ClusterRun, JobRun, LeaseRun},
+    clusters::{ClusterRun, JobRun, LeaseRun, WorkEnd},
     loops::{LoopRun, Loops},
     sets::Scope,
 };
@@ -109,6 +109,8 @@ pub struct History {
     pub(crate) wall_clock_error_max: Duration,
     /// The runs of scheduled jobs whose lease a program has got, in every workload.
     pub(crate) job_runs: Vec<JobRun>,
+    /// Only of the workloads that tell them.
+    pub(crate) work_ends: Vec<WorkEnd>,
     pub(crate) loops: Loops,
 }
 

@@ -3,7 +3,10 @@
 use std::{future::pending, sync::atomic::Ordering, time::Duration};
 
 use super::Lease;
-use crate::{expiry::holder::LossReason, runtime};
+use crate::{
+    expiry::holder::LossReason,
+    runtime::{self, injected_bug::injected},
+};
 
 impl Lease {
     /// Whether it was requested with a [watchdog](crate::leases::LeaseRequest::watchdog).
@@ -71,6 +74,7 @@ impl Lease {
     }
 
     fn note_seen_recall(&self) {
+        injected!(InterruptedRunSucceeds => return);
         if let Some(run) = &self.run {
             run.has_seen_recall.store(true, Ordering::Release);
         }

@@ -205,6 +205,8 @@ mod switch {
         WillNamesNode,
         /// A client that starts before its cluster gives up the search after its first attempt.
         ClientLooksOnce,
+        /// A run that stops at its recall counts as a success.
+        InterruptedRunSucceeds,
     }
 
     thread_local! {

@@ -22,8 +22,8 @@ use leasehold::{
 };
 
 use crate::{
-    MS, S, batching, copied_disks, deployment, fleet, leadership, loops, overload, redeployment, schedules,
-    sets, shards, slow_links, slow_parts, swarm, takeover, watchdog, wills,
+    MS, S, batching, copied_disks, deployment, fleet, job_results, leadership, loops, overload, redeployment,
+    schedules, sets, shards, slow_links, slow_parts, swarm, takeover, watchdog, wills,
 };
 
 /// Each bug must be found with this many seeds.
@@ -109,6 +109,10 @@ fn run_with(seed: u64, bug: InjectedBug, is_injected: bool, faults: FaultPlan) -
     }
     if bug == InjectedBug::SlotHorizonIgnored {
         schedules::run(seed, is_injected.then_some(bug)).unwrap();
+        return Ok(());
+    }
+    if bug == InjectedBug::InterruptedRunSucceeds {
+        job_results::run(seed, is_injected.then_some(bug)).unwrap();
         return Ok(());
     }
     if bug == InjectedBug::ClientLooksOnce {

@@ -14,7 +14,7 @@
 //! | [`l10`] | holders get one reason for a loss, and it is true; watchers get every change in order |
 //! | [`l11`] | while faults last and a majority works, leases stay, names are granted, and the leader stays |
 //! | [`l12`] | no cluster makes its first grant while an earlier one runs, or has a valid lease |
-//! | [`l13`] | no slot of a scheduled job runs twice |
+//! | [`l13`] | no slot of a scheduled job runs twice, and the record of each run is true |
 //! | [`l14`] | while the cluster grants, each singleton works, is queued, or pauses for a stated time |
 //! | [`fence`] | the tokens of admitted writes never decrease |
 //! | [`members`] | the membership changes one step at a time and recovers, and no empty disk gets an old id |

@@ -4,16 +4,37 @@ use std::{collections::BTreeMap, time::Duration};
 
 use super::Violation;
 use crate::{
-    chaos::history::{History, JobRun},
+    chaos::history::{History, JobRun, WorkEnd},
     state_machine::AHEAD_MS_MAX,
 };
 
 /// Without a fault, simulated wall clocks are wrong by up to this much.
 const USUAL_CLOCK_ERROR: Duration = Duration::from_millis(100);
 
-/// L13: no slot of a scheduled job runs twice, except that a request with `retry_failed` may repeat a failed run.
+/// L13: no slot of a scheduled job runs twice, except that a request with `retry_failed` may repeat a failed run. The record of
+/// a run says what the run did.
 #[must_use]
 pub fn l13(history: &History) -> Vec<Violation> {
+    let mut found = repeated_slots(history);
+    found.extend(history.work_ends.iter().filter_map(|end| false_record(history, end)));
+    found
+}
+
+/// A finished run may still lose its lease before its release arrives. So only a release must have the result.
+fn false_record(history: &History, end: &WorkEnd) -> Option<Violation> {
+    let cluster = history.clusters.values().find(|cluster| cluster.releases.contains(&end.id))?;
+    let text = match (end.is_finished, cluster.successes.contains(&end.id)) {
+        (false, true) => "has not finished, and is recorded as a success",
+        (true, false) => "has finished, and is recorded as failed",
+        _ => return None,
+    };
+
+    let run = history.job_runs.iter().find(|run| run.id == end.id)?;
+    let (name, slot) = (&run.name, run.slot_unix_ms);
+    Some(Violation::new("L13", end.at, format!("the run of {name} for its slot at {slot} {text}")))
+}
+
+fn repeated_slots(history: &History) -> Vec<Violation> {
     let mut last_runs = BTreeMap::new();
     let mut found = Vec::new();
     for run in &history.job_runs {
@@ -76,6 +97,20 @@ mod tests {
         assert_eq!(l13(&retry).len(), 0);
         retry.clusters.entry(ClusterId::from_bits(1)).or_default().successes.insert(id(1));
         assert_eq!(l13(&retry).len(), 1);
+    }
+
+    #[test]
+    fn released_run_must_be_recorded_as_it_has_ended() {
+        for (is_finished, is_success) in [(false, false), (false, true), (true, false), (true, true)] {
+            let mut history = two_runs(2, 1, false);
+            history.work_ends.push(WorkEnd { at: 11 * S, id: id(1), is_finished });
+            assert_eq!(l13(&history).len(), 0, "a lease that has expired has no result");
+
+            let cluster = history.clusters.entry(ClusterId::from_bits(1)).or_default();
+            cluster.releases.insert(id(1));
+            cluster.successes.extend(is_success.then_some(id(1)));
+            assert_eq!(l13(&history).len(), usize::from(is_finished != is_success));
+        }
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::{
 };
 
 use crate::{
-    state_machine::Event,
+    state_machine::{EndReason, Event},
     types::{AgentName, LeaseId, Name},
 };
 
@@ -21,6 +21,8 @@ pub(crate) struct ClusterRun {
     pub(crate) began: Option<Duration>,
     /// The runs of jobs that have ended with exit code 0.
     pub(crate) successes: BTreeSet<LeaseId>,
+    /// The leases that their holders have released, with any result.
+    pub(crate) releases: BTreeSet<LeaseId>,
     pub(crate) waiters: BTreeMap<LeaseId, WaiterRun>,
     last_index: u64,
 }
@@ -52,6 +54,15 @@ pub(crate) struct JobRun {
     pub(crate) retry_failed: bool,
 }
 
+/// The work of a run has ended, by its own word.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct WorkEnd {
+    pub(crate) at: Duration,
+    pub(crate) id: LeaseId,
+    /// Whether it has done all that it should, under a valid lease.
+    pub(crate) is_finished: bool,
+}
+
 impl ClusterRun {
     /// A process has applied an entry.
     pub(in crate::chaos) fn add(&mut self, process: usize, at: Duration, index: u64, events: &[Event]) {
@@ -65,7 +76,8 @@ impl ClusterRun {
                     self.leases.entry(*lease_id).or_insert(LeaseRun { granted: at, ttl, ended: None });
                 }
                 Event::Bootstrapped { .. } if index > self.last_index => self.began = Some(at),
-                Event::Ended { lease_id, exit_code, .. } => {
+                Event::Ended { lease_id, exit_code, reason, .. } => {
+                    self.releases.extend((*reason == EndReason::Released).then_some(*lease_id));
                     self.successes.extend((*exit_code == Some(0)).then_some(*lease_id));
                     self.leases.entry(*lease_id).and_modify(|lease| lease.ended = lease.ended.or(Some(at)));
                 }

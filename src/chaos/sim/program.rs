@@ -22,7 +22,8 @@ use tokio::sync::oneshot;
 
 use super::{Phase, Sim};
 use crate::{
-    chaos::history::JobRun,
+    Lease,
+    chaos::history::{JobRun, WorkEnd},
     chaos::{
         aim::{Aim, LastCheck, LeaseKey},
         environment::{NemesisOp, machine},
@@ -74,6 +75,16 @@ pub(super) struct ProgramState {
 impl Sim {
     pub(in crate::chaos) fn aim(&self) -> &Aim {
         &self.shared.program.aim
+    }
+
+    /// The work of a job calls this as its last step. Its [record](crate::chaos::check::l13) must say the same.
+    #[doc(hidden)]
+    pub fn record_work_end(lease: &Lease, is_complete: bool) {
+        let (id, is_finished) = (lease.id(), is_complete && lease.check().is_ok());
+        with_sim(move |sim| {
+            let end = WorkEnd { at: sim.now(), id, is_finished };
+            sim.recorder().write(|history| history.work_ends.push(end));
+        });
     }
 
     /// For the simulation's own clients. They don't use tokio, and each runtime makes a run slower.

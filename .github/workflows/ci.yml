@@ -40,7 +40,7 @@ jobs:
         run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - name: Install the tools and servers of the tests
         if: matrix.command == '.ci/run'
-        run: sudo apt-get update && sudo apt-get install -y less mariadb-server-core nftables pgbouncer postgresql redis-server rsync
+        run: sudo apt-get update && sudo apt-get install -y dnsmasq-base less mariadb-server-core nftables pgbouncer postgresql redis-server rsync
       # With the name of the shell, a failure in a pipe fails the step.
       - run: ${{ matrix.command }} 2>&1 | tee "$RUNNER_TEMP/log"
         shell: bash

@@ -11,7 +11,7 @@ import tempfile
 from pathlib import Path
 
 import leasehold
-from support import ROOT, copy_program, run
+from support import ROOT, copy_program, documented, run
 
 BIN = "usr/local/bin"
 IDLE = """
@@ -40,8 +40,11 @@ def add_python(root):
 
     shutil.copytree(Path(leasehold.__file__).parent, copy / "leasehold")
     run("strip", *copy.glob("leasehold/*.so"))
+    # Where `pip install --target` puts the program, which `per_host` starts.
+    (copy / "bin").symlink_to(f"/{BIN}")
     shutil.copy(ROOT / "bindings/python/examples/replica.py", root)
     shutil.copy(ROOT / "tests/deploy/sidecar_client.py", root)
+    (root / "app.py").write_text(documented("service.md", "The program"))
 
 
 def import_images(root, entrypoints):
@@ -87,6 +90,7 @@ def main(folder):
         "app:latest": ["replica"],
         "app:python": ["python", "/replica.py"],
         "app:client": ["python", "/sidecar_client.py"],
+        "app:tutorial": ["python", "/app.py"],
         "app:crashing": ["leasehold", "--no-such-flag"],
     }
     import_images(present, entrypoints)

@@ -1,7 +1,8 @@
-"""The two StatefulSets, the sidecar and the CronJob."""
+"""The two StatefulSets, the sidecar, the CronJob and the tutorial's program."""
 
 import json
 import os
+import re
 import shlex
 import subprocess
 import time
@@ -149,3 +150,56 @@ def test_cron_job_fails_without_a_cluster(app: Namespace) -> None:
 
     [pod] = app.pods("report")
     assert "app-agents:7100" in app.log(pod)
+
+
+def test_python_program_of_the_tutorial_works_and_another_pod_goes_on(app: Namespace) -> None:
+    """The third pod starts last, and DNS has cached a list without it. So the cluster forms late."""
+    container = "/spec/template/spec/containers/0"
+    http = {"name": "LEASEHOLD_HTTP", "value": "0.0.0.0:7180"}
+    probe = {"httpGet": {"path": "/readyz?rollout", "port": 7180, "scheme": "HTTPS"}, "periodSeconds": 2}
+    patch = [
+        {"op": "add", "path": f"{container}/env/-", "value": http},
+        {"op": "replace", "path": f"{container}/readinessProbe", "value": probe},
+        {"op": "replace", "path": "/spec/replicas", "value": 2},
+    ]
+    app.apply("embedded", "app:tutorial", patch)
+    seen = set()
+
+    def printed(words: str) -> list[tuple[str, str, str]]:
+        """The time, the pod and the rest of each such line. The log of a pod goes with the pod."""
+        for pod in app.pods():
+            lines = re.findall(r"^(\S+) stdout F (.*)\n", app.log(pod), re.MULTILINE)
+            seen.update((moment, pod, text) for moment, text in lines)
+        return sorted((at, pod, text.removeprefix(words)) for at, pod, text in seen if text.startswith(words))
+
+    def tokens() -> list[tuple[int, str]]:
+        return [(int(token), pod) for _, pod, token in printed("relaying with token ")]
+
+    def slots() -> list[str]:
+        return [slot for _, _, slot in printed("reporting for ")]
+
+    def is_each_pod_holder_or_queued() -> bool:
+        report = json.loads(app.leasehold("holder", "relay", "--json", "--connect=127.0.0.1:7100"))
+        return {entry["agent"].split("/")[0] for entry in report["held_by"] + report["queue"]} == app.pods().keys()
+
+    wait_for("two pods", app.is_rolled_out, RECOVERY_S)
+    wait_for("their warnings", lambda: all("waiting for more agents" in app.log(pod) for pod in app.pods()))
+    app.kubectl("scale", app.workload, "--replicas=3")
+    wait_for("the third pod", app.is_rolled_out, RECOVERY_S)
+    app.leasehold("status", "--wait=9m", "--connect=app-agents:7100", timeout=RECOVERY_S)
+    wait_for("the loop of each pod", is_each_pod_holder_or_queued)
+    wait_for("the relay and two reports", lambda: tokens() and len(slots()) >= 2)
+
+    token, holder = tokens()[-1]
+    app.kubectl("delete", "pod", holder, "--wait=false")
+    wait_for("another pod", lambda: tokens()[-1][1] != holder)
+    wait_for("the end of the pod", lambda: slots() and holder not in app.pods())
+    reports = len(slots())
+    wait_for("a further report", lambda: len(slots()) > reports)
+    wait_for("the new pod", app.is_rolled_out, RECOVERY_S)
+    wait_for("the loop of the new pod", is_each_pod_holder_or_queued)
+
+    relayed, reported = tokens(), slots()
+    print(f"the terms: {sorted(set(relayed))}; {len(reported)} reports")
+    assert relayed[-1][0] > token and relayed == sorted(relayed) and len(set(relayed)) == len(dict(relayed))
+    assert reported == sorted(set(reported))

@@ -7,7 +7,7 @@
 
 mod access;
 mod init;
-mod job;
+pub(crate) mod job;
 mod lease;
 mod members;
 mod permit_totals;

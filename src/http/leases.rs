@@ -194,8 +194,8 @@ impl AcquireBody {
 fn due_slot(expression: &str, zone: Option<&str>) -> Result<Slot, Problem> {
     let slot = crate::lease::Schedule::new(expression, zone).and_then(|schedule| schedule.due_slot());
     slot.map_err(|error| {
-        let field = if matches!(error, ScheduleError::Zone { .. }) { "timezone" } else { "cron" };
-        invalid_field(field)(error)
+        let is_of_zone = matches!(error, ScheduleError::Zone { .. } | ScheduleError::ZoneTooLong { .. });
+        invalid_field(if is_of_zone { "timezone" } else { "cron" })(error)
     })
 }
 
@@ -412,7 +412,14 @@ impl Shared {
             Ok(Outcome::SetHeld { name, holder }) => held_by(&name, mode, &holder),
             Ok(Outcome::InLockDelay(lock_delay)) => in_lock_delay(name, &lock_delay),
             Ok(Outcome::SetInLockDelay { name, lock_delay }) => in_lock_delay(&name, &lock_delay),
-            Ok(Outcome::AlreadyRan(run)) => Problem::already_ran(format!("{name:?} {run}"), json::run(&run)),
+            Ok(Outcome::AlreadyRan(run)) if let Some(slot) = slot => {
+                match AcquireError::behind_run(name.clone(), slot, run) {
+                    AcquireError::AlreadyRan { run, .. } => {
+                        Problem::already_ran(format!("{name:?} {run}"), json::run(&run))
+                    }
+                    missed => Problem::missed(missed),
+                }
+            }
             Ok(Outcome::AlreadyEnded { state }) => Problem::ended(describe_end(state)),
             Ok(Outcome::TooOld { .. }) => {
                 Problem::ended("the request is too old; draw a new lease id, and read `seen` before")

@@ -60,7 +60,7 @@
 //! | <a id="not-found"></a>`not-found` | 404 | none | correct the path |
 //! | <a id="held"></a>`held` | 409 | none | try again later with a new lease id, or wait (`wait_ms`) |
 //! | <a id="already-ran"></a>`already-ran` | 409 | none | nothing, unless `last_run.failed` is true: then the job's work is not done |
-//! | <a id="missed"></a>`missed` | 409 | none | report that the job has not run in this slot; `detail` says why |
+//! | <a id="missed"></a>`missed` | 409 | none | report that you have not run the slot; `detail` says why, and whether it may have run |
 //! | <a id="ended"></a>`ended` | 410 | none | stop using the lease; acquire another one with a new lease id |
 //! | <a id="too-large"></a>`too-large` | 413 | none | send less |
 //! | <a id="refused"></a>`refused` | 422 | none | follow the `detail`; the same request will be refused again |

@@ -208,6 +208,12 @@ pub(crate) fn unix_time() -> Duration {
     }
 }
 
+/// By how many seconds this machine's local time is ahead of UTC at that time. Simulated machines are in UTC.
+#[cfg(feature = "cron")]
+pub(crate) fn local_offset_at(time: chrono::DateTime<chrono::Utc>) -> i32 {
+    if has_simulated_time() { 0 } else { tokio_runtime::local_offset_at(time) }
+}
+
 pub(crate) fn random_u128() -> u128 {
     if has_simulated_time() {
         u128::from(random_u64()) << 64 | u128::from(random_u64())

@@ -87,6 +87,12 @@ pub(crate) fn unix_time() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
+/// By how many seconds this machine's local time is ahead of UTC at that time.
+#[cfg(feature = "cron")]
+pub(crate) fn local_offset_at(time: chrono::DateTime<chrono::Utc>) -> i32 {
+    time.with_timezone(&chrono::Local).offset().local_minus_utc()
+}
+
 #[expect(clippy::disallowed_methods, reason = "the library draws random numbers here")]
 pub(crate) fn random_u128() -> u128 {
     let mut bytes = [0; 16];

@@ -115,10 +115,13 @@ pub enum MissReason {
         #[serde(with = "unix_ms")]
         horizon: DateTime<Utc>,
     },
-    /// Another schedule has run under the same name, in a slot that began no earlier.
+    /// Another schedule has run under the same name: in a slot that began no earlier, or for a new loop, in one that overlaps this slot.
     OtherSchedule(Box<RunInfo>),
     /// The loop began after the slot's time, and the job has never run before.
     FirstDeployment,
+    /// The job has run in a later slot, as after a clock was set back. The caller finds this reason, so it is never sent.
+    #[serde(skip)]
+    LaterSlot(Box<RunInfo>),
 }
 
 /// How a slot relates to the last run of its name.
@@ -172,7 +175,13 @@ fn is_far_ahead(unix_ms: u64, now_unix_ms: u64) -> bool {
 impl RunInfo {
     /// Whether this is the run of that slot.
     pub(crate) fn is_for(&self, slot: &Slot) -> bool {
-        self.slot.is_some_and(|own| own.has_times_of(slot))
+        let Some(own) = self.slot else { return false };
+
+        // With other data for the zone, a build names the same time of the schedule a little earlier or later.
+        let shift_ms = own.start_unix_ms.abs_diff(slot.start_unix_ms);
+        let is_shifted =
+            own.schedule == slot.schedule && shift_ms < own.length_ms().min(slot.length_ms()) / 2;
+        own.has_times_of(slot) || is_shifted
     }
 }
 

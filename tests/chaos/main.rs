@@ -106,6 +106,7 @@ mod shards;
 mod shared_entries;
 mod shrink;
 mod singleton;
+mod skipped_slots;
 mod slow_links;
 mod slow_parts;
 mod stuck_work;

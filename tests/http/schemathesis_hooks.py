@@ -19,6 +19,8 @@ DESCRIBED_IN_WORDS = {
         r"`token` must be a fencing token",
         r"^a (schedule|permit|lock delay) is not possible",
         r"is no (cron expression|time zone)",
+        r"restricts both the day and the weekday|the weekday of the schedule",
+        r"the (cron expression|time zone) has \d+ bytes",
         r"looks like a pattern",
     ],
     # The state of the cluster decides these.

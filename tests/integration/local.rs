@@ -38,7 +38,7 @@ async fn tokens_and_last_runs_survive_the_end_of_the_agent() {
         tokens.push(client.acquire("a").await.unwrap().token());
         println!("the first lease of start {start} took {:?}", begin.elapsed());
         clusters.push(client.status().await.unwrap().cluster);
-        match client.lease("job").cron("@yearly").acquire().await {
+        match client.lease("job").cron("@yearly").timezone("UTC").acquire().await {
             Ok(run) if start == 0 => drop(run.release_with_exit_code(0).await.unwrap()),
             Err(AcquireError::AlreadyRan { .. }) if start == 1 => {}
             other => panic!("{start}: {other:?}"),

@@ -42,7 +42,7 @@ def pytest_configure() -> None:
     """No test uses the settings of the developer's own clusters."""
     for variable in [variable for variable in os.environ if variable.startswith("LEASEHOLD_")]:
         del os.environ[variable]
-    os.environ.update(SHARED_VARIABLES)
+    os.environ.update(SHARED_VARIABLES, TZ="UTC")
     # Otherwise each of the many programs would compile all of its imports again.
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 

@@ -190,6 +190,21 @@ def test_missed_slot_is_never_silent(client: Client, other: Client, name: str) -
         client.lock(name, cron="@yearly").acquire()
 
 
+def test_job_on_a_host_outside_utc_needs_a_zone(run) -> None:
+    program = run("""
+        import os
+        os.environ["TZ"] = "EST5EDT"
+        client = leasehold.connect(addresses)
+        try:
+            client.lock(name, cron="@yearly").acquire()
+        except leasehold.Rejected as error:
+            print("--timezone EST5EDT" in str(error), flush=True)
+        with client.lock(name, cron="@yearly", timezone="UTC"):
+            print("ran", flush=True)
+    """)
+    assert (program.line(), program.line()) == ("True", "ran")
+
+
 def test_wrong_schedule_is_refused_with_its_cause(client: Client, name: str) -> None:
     with pytest.raises(leasehold.Rejected, match="no cron expression"):
         client.lock(name, cron="daily").acquire()

@@ -15,7 +15,6 @@ import sys
 import textwrap
 from collections.abc import Callable
 from contextlib import asynccontextmanager, suppress
-from datetime import timedelta
 from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
@@ -95,15 +94,6 @@ print(*sqlite3.connect("orders.db").execute("SELECT * FROM orders").fetchone())
     assert program.line() == "tea"
 
 
-def test_periodic_job_runs_in_one_replica(client: leasehold.Client, other: leasehold.Client) -> None:
-    process, scheduler = Mock(), Mock()
-    names = {"leasehold": leasehold, "timedelta": timedelta, "process": process, "scheduler": scheduler}
-    for replica in (client, other):
-        exec(block_with("python", "add_job"), {**names, "client": replica})
-        scheduler.add_job.call_args.args[0]()
-    process.assert_called_once()
-
-
 def test_example_of_a_lifespan_works(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("LEASEHOLD_DISCOVER", ",".join(free_addresses(3)))
     names, app = {"leasehold": leasehold, "asynccontextmanager": asynccontextmanager}, Mock()
@@ -153,7 +143,6 @@ connection: Any
 duckdb: Any
 process: Any
 record: Any
-scheduler: Any
 store: Any
 """
 """The names that the examples take for granted."""

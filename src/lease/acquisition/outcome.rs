@@ -59,7 +59,9 @@ pub(super) fn decide(outcome: Outcome, options: &RequestOptions) -> NextStep {
         Outcome::TooOld { horizon } => NextStep::End(NoGrant::TooOld { horizon }),
         Outcome::Refused(CommandError::NotBootstrapped) => NextStep::End(NoGrant::NotBootstrapped),
 
-        Outcome::AlreadyRan(run) => fail(AcquireError::AlreadyRan { name: name(), run }),
+        Outcome::AlreadyRan(run) if let Some(request) = &options.slot => {
+            fail(AcquireError::behind_run(name(), request.slot, run))
+        }
         Outcome::SlotMissed(reason) if let Some(request) = &options.slot => {
             fail(AcquireError::SlotMissed { name: name(), slot: request.slot, reason })
         }

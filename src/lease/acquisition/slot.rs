@@ -6,13 +6,15 @@ use super::{Acquisition, Attempt};
 use crate::{
     error::AcquireError,
     lease::EarlyRequest,
-    rpc::RequestError,
+    rpc::{Call, RequestError},
     runtime::{self, clock},
-    state_machine::{MissReason, Slot},
+    state_machine::{MissReason, RunInfo, Slot},
 };
 
 /// A leader's clock that is behind by less is not worth a warning.
 const USUAL_CLOCK_DIFFERENCE: Duration = Duration::from_millis(500);
+/// How long a caller whose slot has ended waits for its cancellation, and then for the job's last run.
+const AFTER_SLOT_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Acquisition {
     pub(in crate::lease) fn slot(&self) -> Option<Slot> {
@@ -25,6 +27,33 @@ impl Acquisition {
 
     pub(in crate::lease) fn missed(&self, slot: Slot, reason: MissReason) -> AcquireError {
         AcquireError::SlotMissed { name: self.options.name.clone(), slot, reason }
+    }
+
+    /// The job's present run, or else its last one.
+    pub(in crate::lease) async fn last_run(
+        &self,
+        timeout: Duration,
+    ) -> Result<Option<RunInfo>, AcquireError> {
+        let call = Call::name_report(self.options.name.clone(), false);
+        let report = call.send(&*self.context.requester, timeout).await.result;
+        report.map(|report| report.last_run).map_err(|failure| self.error_of(failure.of_read()))
+    }
+
+    /// The error for a slot that has ended during the wait. The run that was waited for may be that of the same slot.
+    pub(in crate::lease) async fn error_after_slot(&self, slot: Slot) -> AcquireError {
+        // A grant that this call has abandoned looks like a run until it is cancelled, and like a failed one if it has expired before.
+        let is_cancelled = self.finish_releases(AFTER_SLOT_TIMEOUT).await.is_ok();
+        let may_be_abandoned = |run: &RunInfo| {
+            let has_no_result = run.node == self.context.requester.node_id() && run.exit_code.is_none();
+            has_no_result && (run.has_failed() || !is_cancelled)
+        };
+
+        match self.last_run(AFTER_SLOT_TIMEOUT).await {
+            Ok(Some(run)) if run.is_for(&slot) && !may_be_abandoned(&run) => {
+                AcquireError::AlreadyRan { name: self.options.name.clone(), run: Box::new(run) }
+            }
+            _ => self.missed(slot, MissReason::Ended),
+        }
     }
 
     /// Fails if the slot has ended by this machine's clock.

@@ -4,11 +4,17 @@
 //! | --- | --- |
 //! | this one | the options, and the acquire of one slot |
 //! | `schedule.rs` | finds the slots of a cron expression |
+//! | `dialects.rs` | refuses the expressions that other schedulers read differently |
+//! | `host_zone.rs` | finds the time zone of this host, only to refuse a schedule that lacks one |
 //! | `slot_loop.rs` | takes one slot after the other, for a singleton |
 //! | `src/state_machine/slots.rs` | decides whether a slot is granted |
 //!
 //! The caller's clock decides when a slot ends. No safety depends on that: it only keeps a late run from delaying the next one.
 
+#[cfg(feature = "cron")]
+mod dialects;
+#[cfg(feature = "cron")]
+mod host_zone;
 #[cfg(feature = "cron")]
 mod schedule;
 #[cfg(feature = "cron")]
@@ -25,21 +31,17 @@ use chrono::SecondsFormat;
 pub use self::schedule::Schedule;
 #[cfg(feature = "cron")]
 pub(super) use self::slot_loop::SlotLoop;
-use super::{Lease, LeaseContext, LeaseRequest};
+use super::{Lease, LeaseRequest};
 #[cfg(feature = "cron")]
 use crate::error::ScheduleError;
 use crate::{
     error::AcquireError,
-    rpc::Call,
     runtime::{self, Either, clock},
     state_machine::{MissReason, Slot, SlotRequest, time_of},
-    types::Name,
 };
 
 /// A wait reads the wall clock this often, because that may be set, or the machine may be suspended.
 const CLOCK_POLL: Duration = Duration::from_secs(5);
-/// How long a caller whose slot has ended asks whether another one has run it.
-const LAST_RUN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The options of a [`LeaseRequest`] for a scheduled job.
 #[derive(Clone, Default)]
@@ -85,8 +87,12 @@ impl LeaseRequest {
     /// The expression has the five fields of a crontab, or six with the second first. A *slot* lasts from one of its times to the
     /// next, and [`Lease::slot`] tells which one a lease is for. Give each schedule a name of its own.
     ///
+    /// What the dialects of cron read differently is refused: a restricted day beside a restricted weekday, a weekday as a number
+    /// beside `?`, and a step from one weekday. Write `MON#1` for the first Monday, `+MON` if the day must match as well, and names.
+    ///
     /// A [`singleton`](Self::singleton) waits for each slot, and logs those that are missed or have failed. After an outage or a long
-    /// run, only the latest slot runs late. So does the slot in which the loop begins, unless the job has never run.
+    /// run, only the latest slot runs late. So does the slot in which the loop begins, if it began after the last run's
+    /// slot was over. So a new job, or a changed expression or zone, first runs at its next time.
     ///
     /// A single acquire asks for the slot under way. In the last 5 s of that slot, or its last tenth if that is shorter, the acquire first
     /// waits for the next one, because a scheduler may fire early. The first caller gets the lease. It waits for an earlier run,
@@ -94,9 +100,9 @@ impl LeaseRequest {
     ///
     /// | error | meaning |
     /// | --- | --- |
-    /// | [`AcquireError::AlreadyRan`] | another caller runs the slot, or has run it; that run may have failed |
-    /// | [`AcquireError::SlotMissed`] | the slot has ended during the wait, began before the cluster, or is behind another schedule's run |
-    /// | [`AcquireError::InvalidSchedule`] | the expression or the zone is wrong |
+    /// | [`AcquireError::AlreadyRan`] | another caller runs this very slot, or has run it; that run may have failed |
+    /// | [`AcquireError::SlotMissed`] | the slot has ended during the wait, began before the cluster, or is behind the run of another schedule or a later slot |
+    /// | [`AcquireError::InvalidSchedule`] | the expression or the zone is wrong, or the zone is missing |
     ///
     /// End the run with [`Lease::release`], or with [`Lease::release_with_exit_code`] if it failed. A run also fails if its
     /// lease is dropped or lost, or if it ends without an exit code after it has learnt of its [recall](Lease::is_recalled). A failed run spends its slot, unless a request has [`retry_failed`](Self::retry_failed).
@@ -125,6 +131,9 @@ impl LeaseRequest {
     /// The time zone of [`cron`](Self::cron), by its IANA name. The default is UTC, never the host's zone. The rules of the zones are
     /// part of the program.
     ///
+    /// A single acquire follows another scheduler, which probably goes by the host's zone. So on a host that is not in UTC, it needs
+    /// this option, unless its schedule has every hour of every day. A [`singleton`](Self::singleton) never does.
+    ///
     /// A fixed time such as `30 2 * * *` runs once on the days when the clocks change: after the missing hour, or in the first of the
     /// two. A time with `*` or `/` in its hour or minute goes on by the clock.
     #[cfg(feature = "cron")]
@@ -147,21 +156,11 @@ impl LeaseRequest {
         self
     }
 
-    /// A single acquire of a scheduled job.
+    /// A single acquire of a scheduled job, for the chosen slot or else the one that is due.
     pub(super) async fn acquire_job(self, wait: bool) -> Result<Lease, AcquireError> {
-        let context = self.context.clone();
-        match self.acquire_due_slot(wait).await {
-            Err(AcquireError::SlotMissed { name, slot, reason: MissReason::Ended }) => {
-                Err(error_after_slot(&context, name, slot).await)
-            }
-            result => result,
-        }
-    }
-
-    /// Acquires the chosen slot, or else the one that is due.
-    async fn acquire_due_slot(self, wait: bool) -> Result<Lease, AcquireError> {
         #[cfg(feature = "cron")]
         if let Some(schedule) = self.job.schedule()? {
+            schedule.check_single_start()?;
             let slot = self.job.slot.map_or_else(|| schedule.due_slot(), |request| Ok(request.slot))?;
             return Ok(self.for_slot(slot).acquire_slot(wait).await?.in_slot(&schedule, slot));
         }
@@ -179,8 +178,13 @@ impl LeaseRequest {
         acquisition.started_at = acquisition.context.requester.clock().now();
 
         let acquisition = Arc::new(acquisition);
-        match runtime::select2(sleep_until(slot.end_unix_ms), acquisition.clone().run(&mut on_wait)).await {
-            Either::First(()) => Err(acquisition.missed(slot, MissReason::Ended)),
+        let first =
+            runtime::select2(sleep_until(slot.end_unix_ms), acquisition.clone().run(&mut on_wait)).await;
+        match first {
+            Either::First(())
+            | Either::Second(Err(AcquireError::SlotMissed { reason: MissReason::Ended, .. })) => {
+                Err(acquisition.error_after_slot(slot).await)
+            }
             Either::Second(result) => result,
         }
     }
@@ -207,16 +211,6 @@ impl Lease {
         let slot = schedule.in_zone(slot.start_unix_ms);
         self.run = Some(Box::new(Run { slot, has_seen_recall: AtomicBool::new(false) }));
         self
-    }
-}
-
-/// The error for a slot that has ended during the wait. The run that was waited for may be that of the same slot.
-async fn error_after_slot(context: &LeaseContext, name: Name, slot: Slot) -> AcquireError {
-    let report =
-        Call::name_report(name.clone(), false).send(&*context.requester, LAST_RUN_TIMEOUT).await.result;
-    match report.ok().and_then(|report| report.last_run).filter(|run| run.is_for(&slot)) {
-        Some(run) => AcquireError::AlreadyRan { name, run: Box::new(run) },
-        None => AcquireError::SlotMissed { name, slot, reason: MissReason::Ended },
     }
 }
 

@@ -1,4 +1,4 @@
-//! [`Schedule`]: turns a cron expression and a time zone into slots. Pure: the time is a parameter.
+//! [`Schedule`]: turns a cron expression and a time zone into slots. Only a single start looks at this machine.
 
 use croner::{
     Cron,
@@ -9,7 +9,12 @@ use jiff::{
     tz::{TimeZone, TimeZoneDatabase},
 };
 
-use crate::{error::ScheduleError, runtime::clock, state_machine::Slot};
+use super::{dialects, host_zone};
+use crate::{
+    error::job::{EXPRESSION_BYTES_MAX, ScheduleError, ZONE_BYTES_MAX},
+    runtime::clock,
+    state_machine::Slot,
+};
 
 /// A scheduler may fire this much too early, or by a tenth of the slot if that is less.
 const EARLY_MS_MAX: u64 = 5_000;
@@ -20,6 +25,7 @@ pub struct Schedule {
     cron: Cron,
     expression: String,
     zone: TimeZone,
+    is_zone_named: bool,
     hash: u32,
 }
 
@@ -29,23 +35,56 @@ impl Schedule {
     /// # Errors
     /// [`ScheduleError`] if the expression or the zone is wrong.
     pub fn new(expression: &str, zone: Option<&str>) -> Result<Self, ScheduleError> {
+        // The other errors repeat these texts.
+        let (name, is_zone_named) = (zone.unwrap_or("UTC"), zone.is_some());
+        if expression.len() > EXPRESSION_BYTES_MAX {
+            return Err(ScheduleError::ExpressionTooLong { bytes: expression.len() });
+        }
+        if name.len() > ZONE_BYTES_MAX {
+            return Err(ScheduleError::ZoneTooLong { bytes: name.len() });
+        }
+
         // With croner's default rule, `15,45 2 * * *` is skipped in spring and doubled in autumn. With a year, a schedule would end.
-        let parser =
-            CronParser::builder().fixed_time_rule(FixedTimeRule::NoWildcard).year(Year::Disallowed).build();
+        // A sloppy range is one such as `0/15`.
+        let parser = CronParser::builder()
+            .fixed_time_rule(FixedTimeRule::NoWildcard)
+            .year(Year::Disallowed)
+            .sloppy_ranges(true)
+            .build();
         let cron = parser.parse(expression).map_err(|error| {
             let field = wrong_field(&parser, expression).map_or_default(|field| format!(", in {field}"));
             let detail = format!("{}{field}", error.to_string().trim_end_matches('.'));
             ScheduleError::Expression { expression: expression.to_owned(), detail }
         })?;
+        dialects::check(expression)?;
 
         // Never the host's data, so that all hosts with one build name the same slots.
-        let name = zone.unwrap_or("UTC");
         let zone = TimeZoneDatabase::bundled().get(name).ok().filter(|zone| !zone.is_unknown());
         let zone = zone.ok_or_else(|| ScheduleError::Zone { zone: name.to_owned() })?;
 
         let words: Vec<&str> = expression.split_whitespace().chain([name]).collect();
         let hash = crc32fast::hash(words.join(" ").to_lowercase().as_bytes());
-        Ok(Self { cron, expression: expression.to_owned(), zone, hash })
+        Ok(Self { cron, expression: expression.to_owned(), zone, is_zone_named, hash })
+    }
+
+    /// Checks that the scheduler of a single start means the same times. If it fires by another zone, several starts can fall into one
+    /// slot, and all but the first are skipped silently.
+    ///
+    /// # Errors
+    /// [`ScheduleError::ZoneNeeded`].
+    pub fn check_single_start(&self) -> Result<(), ScheduleError> {
+        if self.is_zone_named || self.has_every_hour() || host_zone::is_utc() {
+            return Ok(());
+        }
+        Err(ScheduleError::ZoneNeeded { expression: self.expression.clone(), host_zone: host_zone::name() })
+    }
+
+    /// Whether it has every hour of every day. Then each start has a slot of its own, in any zone.
+    fn has_every_hour(&self) -> bool {
+        let pattern = &self.cron.pattern;
+        let fields =
+            [(&pattern.hours, 24), (&pattern.days, 31), (&pattern.months, 12), (&pattern.days_of_week, 7)];
+        fields.iter().all(|(field, count)| field.values().len() >= *count)
     }
 
     /// The slot for a single start of the job, by this machine's clock.
@@ -190,6 +229,49 @@ mod tests {
             let error = Schedule::new(expression, Some(zone)).and_then(|it| it.due_slot()).unwrap_err();
             assert!(error.to_string().contains(expected), "{expression} in {zone}: {error}");
         }
+    }
+
+    #[test]
+    fn refusal_is_short_and_has_no_control_character() {
+        let long = "1,".repeat(1 << 20);
+        for (expression, zone, expected) in [
+            (&*long, "UTC", "the limit is 1024"),
+            ("@daily", &*long, "the limit is 64"),
+            ("0 2 * * \x1b[8m", "UTC", "no cron expression"),
+            ("0 2 * \u{202e}JAN1 *", "UTC", "no cron expression"),
+            ("@daily", "\x1b[8m", "no time zone"),
+        ] {
+            let message = Schedule::new(expression, Some(zone)).unwrap_err().to_string();
+            assert!(message.contains(expected) && message.len() < 500, "{message:.600?}");
+            assert!(!message.contains(['\x1b', '\u{202e}']), "{message:?}");
+        }
+    }
+
+    #[test]
+    fn expressions_of_other_dialects_and_the_remedies_have_their_meaning() {
+        // The first of February is a Monday.
+        for (expression, expected) in [
+            ("0/15 * * * *", ["01 12:15", "01 12:30"]),
+            ("0 5/20 * ? * *", ["01 12:05", "01 12:25"]),
+            ("0 9 * * TUE#2", ["09 09:00", "09 09:00"]),
+            ("0 9 1-7 * +SUN", ["07 09:00", "07 09:00"]),
+            ("0 0 9 ? * FRI#3,MON-WED/2", ["03 09:00", "08 09:00"]),
+            ("0 0 9 15 * ?", ["15 09:00", "15 09:00"]),
+            ("0 9 * * 6,7", ["06 09:00", "07 09:00"]),
+        ] {
+            let expected = expected.map(|time| format!("{time}+0000"));
+            assert_eq!(starts(expression, "UTC", "2027-02-01T12:00Z", 2), expected, "{expression}");
+        }
+    }
+
+    #[test]
+    fn only_a_schedule_with_every_hour_of_every_day_fits_each_zone() {
+        let fits = |expression| Schedule::new(expression, None).unwrap().has_every_hour();
+        assert_eq!(["@hourly", "*/5 * * * * *", "7 0-23 * 1-12 0-6", "0 0 */1 ? * *"].map(fits), [true; 4]);
+        assert_eq!(
+            ["@daily", "0 */2 * * *", "* * 1-30 * *", "* * * 2-12 *", "* * * * 1-6"].map(fits),
+            [false; 5]
+        );
     }
 
     #[test]

@@ -2,8 +2,11 @@
 //!
 //! Every replica asks for every slot at its start, and the first one gets it. There is no backlog: after an outage or a long run, the
 //! loop goes on with the slot under way.
+//!
+//! A new loop catches up with that slot only if it began after the last run's slot was over. After a change of the expression or the
+//! zone, the slot under way overlaps that of the last run, and its work is done.
 
-use std::{mem::DropGuard, time::Duration};
+use std::{fmt::Display, mem::DropGuard, time::Duration};
 
 use chrono::SecondsFormat;
 
@@ -11,13 +14,12 @@ use super::{CLOCK_POLL, Schedule, sleep_until};
 use crate::{
     error::AcquireError,
     lease::{Lease, LeaseRequest, TermEnd, terms::RETRY_PAUSE},
-    rpc::Call,
     runtime::{self, Either, LoopState, clock},
-    state_machine::{Slot, SlotRequest, time_of},
+    state_machine::{MissReason, RunInfo, Slot, SlotRequest, time_of},
     types::Name,
 };
 
-/// How long a new loop asks for the job's last run, only to log the slots since then.
+/// How long one request for the job's last run may take.
 const LAST_RUN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// See the module's documentation.
@@ -31,6 +33,17 @@ pub(in crate::lease) struct SlotLoop {
     last: Option<Slot>,
     /// The pause before that slot is asked for again, if its run here has not succeeded and may be repeated.
     retry_after: Option<Duration>,
+    phase: Phase,
+}
+
+/// A new cluster grants nothing for a while, so the first start of a job misses slots without any fault. They get one line together.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// The job has never run, and the cluster may be too new for it.
+    FirstStart,
+    /// The same, and that line is in the log.
+    FirstStartLogged,
+    Regular,
 }
 
 impl SlotLoop {
@@ -40,16 +53,27 @@ impl SlotLoop {
         let (name, began_unix_ms) = (request.check()?, clock::wall_unix_ms());
         let first = schedule.slot_at(began_unix_ms)?;
 
-        // No process may have been there to log the slots since the last run.
-        let call = Call::name_report(name.clone(), false);
-        let answer = call.send(&*request.context.requester, LAST_RUN_TIMEOUT);
-        let last_run = match runtime::select2(answer, request.context.renewer.wait_for_recall()).await {
-            Either::First(answer) => answer.result.ok().and_then(|report| report.last_run?.slot),
-            Either::Second(()) => None,
-        };
-        let settled_unix_ms = last_run.map_or(first.start_unix_ms, |slot| slot.end_unix_ms);
+        let last_run =
+            match runtime::select2(read_last_run(request), request.context.renewer.wait_for_recall()).await {
+                Either::First(last_run) => last_run?,
+                Either::Second(()) => None,
+            };
 
-        Ok(Some(Self { schedule, name, began_unix_ms, settled_unix_ms, last: None, retry_after: None }))
+        // No process may have been there to log the slots since the last run.
+        let last_slot = last_run.as_ref().and_then(|run| run.slot);
+        let settled_unix_ms = last_slot.map_or(first.start_unix_ms, |slot| slot.end_unix_ms);
+        let phase = if last_run.is_none() { Phase::FirstStart } else { Phase::Regular };
+        let mut slots =
+            Self { schedule, name, began_unix_ms, settled_unix_ms, last: None, retry_after: None, phase };
+
+        // The answer may have taken longer than the slot, and then there is nothing to catch up with.
+        if clock::wall_unix_ms() < first.end_unix_ms
+            && let Some(reason) = last_run.and_then(|run| reason_to_skip(first, run))
+        {
+            slots.log_miss(AcquireError::SlotMissed { name: slots.name.clone(), slot: first, reason });
+            slots.settle(first);
+        }
+        Ok(Some(slots))
     }
 
     /// Waits until this process gets a slot. Returns `None` instead after each wait for the next one. Cancel-safe.
@@ -88,13 +112,23 @@ impl SlotLoop {
 
             match result {
                 Ok(lease) => {
+                    self.phase = Phase::Regular;
                     self.settle(slot);
                     warn_of_overrun(&lease, slot);
                     return Ok(Some(lease.in_slot(&self.schedule, slot)));
                 }
-                Err(AcquireError::AlreadyRan { run, .. }) if !run.has_failed() => self.settle(slot),
-                Err(error @ (AcquireError::AlreadyRan { .. } | AcquireError::SlotMissed { .. })) => {
-                    tracing::warn!("{error}");
+                Err(AcquireError::AlreadyRan { name, run }) => {
+                    if run.has_failed() {
+                        tracing::warn!("{}", AcquireError::AlreadyRan { name, run });
+                    }
+                    self.phase = Phase::Regular;
+                    self.settle(slot);
+                }
+                Err(ref error @ AcquireError::SlotMissed { ref reason, .. }) => {
+                    self.log_miss(error);
+                    if !may_be_before_first_grant(slot, reason) {
+                        self.phase = Phase::Regular;
+                    }
                     self.settle(slot);
                 }
                 Err(error) if error.is_retryable() => {
@@ -147,11 +181,60 @@ impl SlotLoop {
         }
         let [from, to] = [self.settled_unix_ms, slot.start_unix_ms]
             .map(|unix_ms| time_of(unix_ms).to_rfc3339_opts(SecondsFormat::Secs, true));
-        tracing::warn!(
-            "{:?} has missed the slots from {from} to {to}, unless another process has run them",
-            self.name
-        );
+        let name = &self.name;
+        self.log_miss(format!(
+            "{name:?} has missed the slots from {from} to {to}, unless another process has run them"
+        ));
         self.settled_unix_ms = slot.start_unix_ms;
+    }
+
+    fn log_miss(&mut self, message: impl Display) {
+        if self.phase == Phase::FirstStartLogged {
+            return tracing::debug!("{message}");
+        }
+        tracing::warn!("{message}");
+        if self.phase == Phase::FirstStart {
+            self.phase = Phase::FirstStartLogged;
+        }
+    }
+}
+
+/// Asks for the job's last run until the cluster answers. Without it, a new loop can't tell whether it may catch up.
+async fn read_last_run(request: &LeaseRequest) -> Result<Option<RunInfo>, AcquireError> {
+    let acquisition = request.clone().validate(true)?;
+    loop {
+        match acquisition.last_run(LAST_RUN_TIMEOUT).await {
+            Ok(last_run) => return Ok(last_run),
+            Err(error) if error.is_retryable() => {
+                tracing::debug!(%error, "the last run was not read; asking again")
+            }
+            // The acquire is refused as well, and its error names the permission that the job needs.
+            Err(_) => return Ok(None),
+        }
+        runtime::sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// Why a new loop doesn't ask for the slot under way. The cluster decides on the slot of the last run itself, which may be repeated.
+fn reason_to_skip(slot: Slot, last_run: RunInfo) -> Option<MissReason> {
+    let last = last_run.slot?;
+    if slot.start_unix_ms >= last.end_unix_ms || last_run.is_for(&slot) {
+        return None;
+    }
+    let run = Box::new(last_run);
+    Some(if last.schedule == slot.schedule {
+        MissReason::LaterSlot(run)
+    } else {
+        MissReason::OtherSchedule(run)
+    })
+}
+
+/// Whether the next slot may be missed as well, only because the cluster is new.
+fn may_be_before_first_grant(slot: Slot, reason: &MissReason) -> bool {
+    match reason {
+        MissReason::Ended => true,
+        MissReason::BeforeCluster { horizon } => slot.end() <= *horizon,
+        _ => false,
     }
 }
 

@@ -259,6 +259,7 @@ fn outcomes() -> Vec<(String, Outcome)> {
             Outcome::SlotMissed(MissReason::BeforeCluster { .. }) => "slot_before_cluster",
             Outcome::SlotMissed(MissReason::OtherSchedule(_)) => "slot_behind_other_schedule",
             Outcome::SlotMissed(MissReason::FirstDeployment) => "slot_before_first_deployment",
+            Outcome::SlotMissed(MissReason::LaterSlot(_)) => unreachable!("it is never sent"),
             Outcome::BehindWaiters(_) | Outcome::Swept { .. } => unreachable!("it is never sent"),
             Outcome::Refused(error) => {
                 let text = format!("{error:?}");

@@ -115,8 +115,8 @@ async fn job_runs_once_in_its_slot_on_one_of_many_hosts() {
     let client = Client::builder("client").agents(cluster.addresses.clone()).connect().await.unwrap();
     let cron = &crate::schedule::daily_from_now();
     let hosts = cluster.agents.iter().map(|agent| &**agent).chain([&*client]);
-    let runs =
-        hosts.map(async |host: &ClusterHandle| match host.lease("nightly").cron(cron).acquire().await {
+    let runs = hosts.map(async |host: &ClusterHandle| {
+        match host.lease("nightly").cron(cron).timezone("UTC").acquire().await {
             Ok(lease) => {
                 assert_eq!(lease.slot().unwrap().strftime("%S %M %H * * *").to_string(), *cron);
                 let token = lease.token();
@@ -125,18 +125,19 @@ async fn job_runs_once_in_its_slot_on_one_of_many_hosts() {
             }
             Err(AcquireError::AlreadyRan { .. }) => None,
             Err(error) => panic!("{error}"),
-        });
+        }
+    });
     let tokens: Vec<_> = futures_util::future::join_all(runs).await.into_iter().flatten().collect();
     assert_eq!(tokens.len(), 1);
 
     let leader = cluster.leader().await;
     cluster.agents.remove(leader).shutdown().await;
-    let refused = client.lease("nightly").cron(cron).acquire().await.unwrap_err();
+    let refused = client.lease("nightly").cron(cron).timezone("UTC").acquire().await.unwrap_err();
     let AcquireError::AlreadyRan { run, .. } = refused else { panic!("{refused}") };
     assert_eq!((run.token, run.exit_code, run.period), (tokens[0], Some(3), 24 * HOUR));
     assert_eq!(client.inspect("nightly").await.unwrap().last_run, Some(*run));
     // A run also fails if its lease is dropped.
-    let again = |host: &ClusterHandle| host.lease("nightly").cron(cron).retry_failed();
+    let again = |host: &ClusterHandle| host.lease("nightly").cron(cron).timezone("UTC").retry_failed();
     drop(again(&client).acquire().await.unwrap());
     again(&cluster.agents[0]).acquire().await.unwrap().release().await.unwrap();
     let refused = again(&client).try_acquire().await.unwrap_err();
@@ -147,7 +148,7 @@ async fn job_runs_once_in_its_slot_on_one_of_many_hosts() {
     for request in [
         client.lease("x").cron("0 2"),
         client.lease("x").timezone("UTC"),
-        client.lease("x").cron(cron).mode(Mode::Shared),
+        client.lease("x").cron(cron).timezone("UTC").mode(Mode::Shared),
     ] {
         assert!(matches!(request.acquire().await, Err(AcquireError::InvalidSchedule(_))));
     }

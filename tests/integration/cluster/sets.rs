@@ -131,7 +131,7 @@ async fn options_that_make_no_sense_on_a_set_are_refused_with_the_reason() {
     for (request, words) in [
         (set().mode(Mode::Permits { of: 2 }), "permits are counted for one name"),
         (set().lock_delay(second), "it reserves one name"),
-        (agent.lease_any(["a", "b"]).cron("@yearly"), "remembered under one name"),
+        (agent.lease_any(["a", "b"]).cron("@hourly"), "remembered under one name"),
         (agent.lease_any(["a", "b"]).subtree("c"), "one name is granted"),
         (agent.lease_subtree("src/**"), "give its root alone"),
         (agent.lease_all([""; 0]), "no name"),

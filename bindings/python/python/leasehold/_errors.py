@@ -35,7 +35,7 @@ class AlreadyFailed(AlreadyRan):
 
 
 class SlotMissed(NothingHappened):
-    """The slot of a scheduled job ended during the wait, began before the cluster, or is behind another schedule's."""
+    """The caller can't run this slot of a scheduled job. The message says why, and whether the slot may have run."""
 
 
 class Cancelled(NothingHappened):

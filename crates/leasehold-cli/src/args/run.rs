@@ -55,12 +55,13 @@ lease is lost, and queues again. It pauses for 1 s first, and after failures in
 a row for up to 30 s, so that another host takes over. SIGTERM or Ctrl-C ends
 the command and the loop. So does a refusal, or a command that can't be started.
 
-Scheduled jobs: let cron start `leasehold run nightly --cron '0 2 * * *' -- JOB`
-on every host, with the same schedule and zone as in the crontab. A slot lasts
-from one time of the schedule to the next, and runs at most once, also if all
-agents restart without data directories. `run` asks for the slot in which it was
-started. In the last 5 s of a slot, or its last tenth if that is shorter, it
-waits for the next one. The command finds the slot's time in LEASEHOLD_SLOT.
+Scheduled jobs: let cron start `leasehold run nightly --cron '0 2 * * *'
+--timezone ZONE -- JOB` on every host, with the same schedule and zone as in the
+crontab. A slot lasts from one time of the schedule to the next, and runs at
+most once, also if all agents restart without data directories. `run` asks for
+the slot in which it was started. In the last 5 s of a slot, or its last tenth
+if that is shorter, it waits for the next one. The command finds the slot's time
+in LEASEHOLD_SLOT.
   - One host runs the job. The others exit with 0, and print nothing, except on
     a terminal. `leasehold holder nightly` shows the last run.
   - A run fails if its exit code isn't 0, if the job is missing on that host, or
@@ -68,11 +69,12 @@ waits for the next one. The command finds the slot's time in LEASEHOLD_SLOT.
     exits with 79. With --retry-failed, hosts that try during the run wait for
     its result, and one of them repeats a failed run.
   - A slot is missed if it ends while `run` waits for the cluster or an earlier
-    run, if it began before the cluster was formed or recovered, or if another
-    schedule has run under the same name since its start. `run` says so, and
-    exits with 79.
+    run, if it began before the cluster was formed or recovered, if another
+    schedule has run under the same name since its start, or if a later slot has
+    run, as after a clock was set back. `run` says so, and exits with 79.
   - With --loop, `run` needs no crontab: it waits for each slot, and reports
-    those that are missed or have failed.
+    those that are missed or have failed. A new job, or a changed schedule or
+    zone, first runs at its next time.
   - A `run` without --cron doesn't count for the slot.
 
 Late starts: a host whose clock is ahead of the leader's waits for its slot. A
@@ -212,7 +214,7 @@ pub(crate) struct RunArgs {
     pub(crate) cron: Option<String>,
     /// With --cron: its time zone [default: UTC]
     ///
-    /// An IANA name, such as Europe/Berlin
+    /// An IANA name, such as Europe/Berlin. Required on a host that is not in UTC, except with --loop, or if the schedule has every hour of every day
     #[arg(long, value_name = "ZONE", requires = "cron", help_heading = SCHEDULE)]
     pub(crate) timezone: Option<String>,
     /// With --cron: repeat a failed run

@@ -134,6 +134,9 @@ fn wrong_schedule_and_old_flags_are_refused_without_a_cluster() {
     for (flags, expected) in [
         (&["--cron", "0 25 * * *"][..], "no cron expression"),
         (&["--cron", "0 0 30 2 *"], "matches no time"),
+        (&["--cron", "0 3 1-7 * MON"], "MON#1"),
+        (&["--cron", "0 0 9 ? * 2-6"], "MON-FRI"),
+        (&["--cron", "0 2 * * \x1b[8m"], "'\\u{1b}'"),
         (&["--cron", "@daily", "--timezone", "Berlin"], "no time zone"),
         (&["--timezone", "UTC"], "--cron"),
         (&["--once-per", "24h"], "--cron '0 2 * * *'"),
@@ -143,6 +146,27 @@ fn wrong_schedule_and_old_flags_are_refused_without_a_cluster() {
             .wait()
             .assert(2, &[expected]);
     }
+}
+
+#[test]
+fn single_start_on_a_host_outside_utc_needs_a_zone_unless_it_has_every_hour() {
+    let cluster = Cluster::start_one(LONG_TTL);
+    let start = |host_zone, name, flags: &[&str]| {
+        let mut command = cluster.command(&["run", name]);
+        Process::spawn(command.args(flags).args(["--", "echo", "ran"]).env("TZ", host_zone))
+    };
+
+    // These rules of New York and London need no files of the host.
+    for host_zone in ["EST5EDT,M3.2.0,M11.1.0", "GMT0BST,M3.5.0/1,M10.5.0"] {
+        let refused = start(host_zone, "a", &["--cron", "0 9-17 * * *"]).wait();
+        refused.assert(2, &["needs a time zone", "--timezone ZONE"]);
+    }
+    start("EST5EDT", "a", &["--cron", "@daily"]).wait().assert(2, &["--timezone EST5EDT"]);
+
+    assert_eq!(start("EST5", "b", &["--cron", "@yearly", "--timezone", "UTC"]).wait().stdout, "ran\n");
+    assert_eq!(start("EST5", "c", &["--cron", "0/15 * * * *"]).wait().stdout, "ran\n");
+    let repeating = start("EST5", "d", &["--cron", "@yearly", "--loop"]);
+    wait_for("the loop", || repeating.stderr().contains("-01-01T00:00:00Z").then_some(()));
 }
 
 #[test]

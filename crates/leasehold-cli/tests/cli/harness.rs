@@ -51,7 +51,7 @@ pub(crate) fn command(program: impl AsRef<OsStr>) -> Command {
             command.env_remove(name);
         }
     }
-    command.env("LEASEHOLD_LOCAL_DIR", private_directory());
+    command.env("LEASEHOLD_LOCAL_DIR", private_directory()).env("TZ", "UTC");
     command
 }
 

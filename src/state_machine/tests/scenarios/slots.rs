@@ -176,6 +176,17 @@ fn build_with_other_data_of_the_zone_repeats_no_slot() {
 }
 
 #[test]
+fn run_is_that_of_its_slot_also_with_other_data_of_the_zone_but_never_that_of_a_neighbour() {
+    let mut scenario = Scenario::for_jobs();
+    scenario.run_at(START, job(1, START, DAY), 0);
+    let is_for = |start| scenario.last_run().is_for(&job(2, start, DAY).slot.unwrap().slot);
+
+    assert_eq!([START - HOUR, START, START + HOUR].map(is_for), [true; 3]);
+    assert_eq!([START - DAY, START - DAY + HOUR, START + DAY - HOUR].map(is_for), [false; 3]);
+    assert!(!scenario.last_run().is_for(&job(2, START, DAY + 1).slot.unwrap().slot));
+}
+
+#[test]
 fn loop_catches_up_only_with_a_job_that_has_run_before() {
     let mut scenario = Scenario::for_jobs();
     let late = |n, start| {

@@ -43,7 +43,13 @@ impl RequestedNames {
                 CliError::usage("no lease is given").help("write at least one NAME or --subtree before --")
             );
         };
-        let due_slot = |expression| Schedule::new(expression, args.timezone.as_deref())?.due_slot();
+        let due_slot = |expression| {
+            let schedule = Schedule::new(expression, args.timezone.as_deref())?;
+            if !args.repeats {
+                schedule.check_single_start()?;
+            }
+            schedule.due_slot()
+        };
         let slot = args.cron.as_deref().map(due_slot).transpose().map_err(CliError::usage)?;
         let requested = Self { names, subtrees, is_any: args.any, first, slot };
         match requested.refusal(args) {
@@ -63,8 +69,8 @@ impl RequestedNames {
                      that name",
                 )
                 .help(
-                    "put this `run` inside one for the job: `leasehold run JOB --cron '0 2 * * *' -- leasehold \
-                     run NAME… -- COMMAND`",
+                    "put this `run` inside one for the job: `leasehold run JOB --cron '0 2 * * *' --timezone UTC -- \
+                     leasehold run NAME… -- COMMAND`",
                 ),
             )
         } else if self.is_any {

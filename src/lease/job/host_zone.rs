@@ -1,0 +1,22 @@
+//! The time zone of this host. No slot depends on it: it only shows that a schedule without a zone is probably a mistake.
+
+use std::{env, fs};
+
+use chrono::TimeDelta;
+use jiff::tz::TimeZoneDatabase;
+
+use crate::runtime::{self, clock};
+
+/// Whether the local time is UTC in each of the next twelve months. London's is in winter only.
+pub(super) fn is_utc() -> bool {
+    let now = clock::wall_now();
+    (0..12).all(|month| runtime::local_offset_at(now + TimeDelta::days(30 * month)) == 0)
+}
+
+/// Its IANA name, if `TZ` or the link `/etc/localtime` has one.
+pub(super) fn name() -> Option<String> {
+    let linked = || fs::read_link("/etc/localtime").ok()?.into_os_string().into_string().ok();
+    let setting = env::var("TZ").ok().or_else(linked)?;
+    let name = setting.trim_start_matches(':').rsplit("zoneinfo/").next()?;
+    TimeZoneDatabase::bundled().get(name).is_ok().then(|| name.to_owned())
+}

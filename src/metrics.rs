@@ -46,6 +46,15 @@
 //! | `leasehold_queue_waiters` | the waiters for names with this prefix |
 //! | `leasehold_longest_wait_seconds` | how long one of them has waited, as far as this agent's requests for metrics have seen |
 //!
+//! An agent that can serve also reports the [scheduled jobs](crate::ClusterHandle::jobs) that the caller may read, past the
+//! recorder. 200 jobs have gauges of their own, with the label `name`: first those that have failed or are overdue.
+//!
+//! | gauge | meaning |
+//! | --- | --- |
+//! | `leasehold_jobs` | the number of all jobs, without a label |
+//! | `leasehold_job_failed` | 1 if the job's last finished run has failed, otherwise 0 |
+//! | `leasehold_job_overdue` | 1 if the slot of its last run has been over for a minute, otherwise 0 |
+//!
 //! These name the [parts that are slow](crate::Agent::slowdowns), and are 0 for one that has recovered. `agent` has the part.
 //!
 //! | gauge | labels | meaning |
@@ -58,7 +67,7 @@
 //!
 //! [Monitoring](crate::operations::monitoring#metrics) has the alert rules.
 //!
-//! The name of a lease is not a label, because the number of names is unlimited.
+//! The name of any other lease is not a label, because the number of names is unlimited.
 
 mod help;
 

@@ -104,6 +104,19 @@ groups:
         annotations:
           summary: "A holder or waiter stopped renewing, so its lease expired"
           description: "`leasehold history` shows which. It died, or was cut off."
+      - alert: LeaseholdJobFailed
+        expr: max by (name) (leasehold_job_failed) == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The last run of the job {{ $labels.name }} has failed"
+          description: "`leasehold jobs` shows its host and its exit code. Read the job's log there."
+      - alert: LeaseholdJobOverdue
+        expr: max by (name) (leasehold_job_overdue) == 1
+        labels: { severity: warning }
+        annotations:
+          summary: "The job {{ $labels.name }} has not begun its next run"
+          description: "`leasehold jobs` shows whether the last run hangs. If the job was removed, retire it with `--retire`."
       # The next three are for programs that hold leases, and export the metrics of the library.
       - alert: LeaseholdRenewalsUnanswered
         expr: increase(leasehold_renewals_total{outcome="unanswered"}[5m]) > 0

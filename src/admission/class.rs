@@ -62,6 +62,7 @@ pub(super) fn cost(request: &Request) -> u32 {
         Request::AwaitGrant { .. } | Request::Watch { .. } | Request::Status | Request::AppliedIndex => 0,
         Request::Leases { .. }
         | Request::Waiters { .. }
+        | Request::Jobs { .. }
         | Request::NameReport { .. }
         | Request::History { .. } => return LIST_COST,
         Request::Acquire(acquire) => 1 + acquire.names().count() / NAMES_PER_COST,

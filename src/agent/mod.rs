@@ -401,6 +401,24 @@ impl Agent {
         }
     }
 
+    /// All jobs in this agent's replica. A page is read at a time, so that entries can be applied in between.
+    #[cfg(feature = "http")]
+    pub(crate) fn jobs_local(&self) -> Vec<crate::state_machine::JobInfo> {
+        let mut all = Vec::new();
+        let Some(node) = self.current_node() else { return all };
+        let (now_unix_ms, mut after) = (runtime::clock::wall_unix_ms(), None);
+        loop {
+            let reading = node.replica().read();
+            let jobs = reading.table().jobs("", after.as_ref(), now_unix_ms);
+            let (page, more) = crate::rpc::first_page(jobs, crate::types::limits::PAGE_MAX);
+            all.extend(page);
+            if !more {
+                return all;
+            }
+            after = all.last().map(|job| job.name.clone());
+        }
+    }
+
     /// The use of the agent's disk. `None` in memory, and if it can't be measured.
     #[cfg(feature = "http")]
     pub(crate) async fn disk_usage(&self) -> Option<DiskUsage> {

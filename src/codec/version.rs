@@ -20,7 +20,7 @@
 //! 1. If `FORMAT_VERSION` is still that of the last release, increase it, and mention it in the changelog.
 //!    `OLDEST_FORMAT_VERSION` stays 1. Versions 2 and 3 belong to builds before 0.1.0, and are never used again. The handshake
 //!    has its own minimum, the version of the last release.
-//! 2. Add a field with `#[serde(with = "Since::<7>")]`, where 7 is the new version, or append a variant. The default of the
+//! 2. Add a field with `#[serde(with = "Since::<8>")]`, where 8 is the new version, or append a variant. The default of the
 //!    field must mean what the old release does. Don't change or remove anything: add a new field instead.
 //! 3. Use a new field of stored data, a new variant, a new rule or a new limit only where `LeaseTable::version()` is at least
 //!    that version. New fields of requests and responses need no check, because an older receiver doesn't get them. If a
@@ -36,7 +36,7 @@ use std::{cell::Cell, ops::RangeInclusive};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// The newest format version that this release knows.
-pub(crate) const FORMAT_VERSION: u8 = 7;
+pub(crate) const FORMAT_VERSION: u8 = 8;
 /// The version of release 0.1.0. Every later release supports it.
 pub(crate) const OLDEST_FORMAT_VERSION: u8 = 1;
 /// The versions of programs before release 0.1.0. They have another encoding, and no later release speaks them.

@@ -6,6 +6,7 @@ use std::{
 };
 
 use axum::{
+    Extension,
     extract::{RawQuery, State},
     http::{StatusCode, header},
     response::{IntoResponse, Response},
@@ -13,10 +14,10 @@ use axum::{
 
 use futures_util::FutureExt as _;
 
-use super::{Problem, Shared};
+use super::{Problem, Shared, access::HttpCaller, job_gauges};
 use crate::{
     metrics,
-    rpc::{MemberRole, Slowdown, StatusReport},
+    rpc::{MemberRole, Request, Slowdown, StatusReport},
     runtime::{self, clock},
 };
 
@@ -75,7 +76,10 @@ fn answer(fault: Option<String>, slowdowns: &[Slowdown]) -> Response {
 }
 
 /// The metrics of this process.
-pub(super) async fn metrics(State(shared): State<Arc<Shared>>) -> Result<Response, Problem> {
+pub(super) async fn metrics(
+    State(shared): State<Arc<Shared>>,
+    Extension(caller): Extension<HttpCaller>,
+) -> Result<Response, Problem> {
     let Some(render) = &shared.metrics else {
         return Err(Problem::not_found("this program exports no metrics; set HttpApi::metrics"));
     };
@@ -97,7 +101,15 @@ pub(super) async fn metrics(State(shared): State<Arc<Shared>>) -> Result<Respons
     );
     metrics::record_health(&status.agent, shared.agent.cluster_health().await.ok().as_ref());
     shared.report_slowdowns();
-    Ok(([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], render()).into_response())
+
+    // In a replica that is cut off or behind, every job would become overdue.
+    let mut text = String::new();
+    if status.is_healthy() {
+        let mut jobs = shared.agent.jobs_local();
+        jobs.retain(|job| caller.check(&Request::Holder { name: job.name.clone() }).is_ok());
+        text = job_gauges::render(&jobs);
+    }
+    Ok(([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], text + &render()).into_response())
 }
 
 impl Shared {

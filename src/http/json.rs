@@ -13,7 +13,7 @@ use crate::{
         Change, ChangeKind, ClusterHealth, LeaveReason, MemberReport, MemberStatus, PastEvent, PastEventKind,
         Slowdown, StatusReport,
     },
-    state_machine::{EndReason, ExpiryCause, HolderInfo, NameReport, RunInfo, Slot, WaiterInfo},
+    state_machine::{EndReason, ExpiryCause, HolderInfo, JobInfo, NameReport, RunInfo, Slot, WaiterInfo},
     types::{Mode, Name, SetInfo, floor_ms},
 };
 
@@ -190,6 +190,17 @@ pub fn run(run: &RunInfo) -> Value {
         "period_ms": milliseconds(run.period),
         "next": time(run.next),
         "slot": slot(run.slot),
+    })
+}
+
+/// A scheduled job.
+#[must_use]
+pub fn job(job: &JobInfo) -> Value {
+    json!({
+        "name": job.name.as_str(),
+        "failed": job.has_failed,
+        "overdue": job.is_overdue,
+        "last_run": run(&job.last_run),
     })
 }
 

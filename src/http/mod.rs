@@ -28,6 +28,7 @@
 //! | `/v1/acquire`, `/v1/renew`, `/v1/release` | acquires, renews and releases a lease |
 //! | `/v1/leases?prefix=orders/`, `/v1/holder?name=orders` | lists leases; shows the holders and the queue of a name |
 //! | `/v1/waiters?prefix=orders/` | lists waiters, also those for free names |
+//! | `/v1/jobs?prefix=billing/` | lists scheduled jobs, and says which have failed or are overdue |
 //! | `/v1/is-current?name=orders&token=7` | tells whether a fencing token is still current |
 //! | `/v1/history?name=orders` | shows what happened to a name, and when |
 //! | `/v1/watch?prefix=orders/` | reports each change, as server-sent events |
@@ -149,6 +150,7 @@ mod connections;
 #[path = "tests/fuzz.rs"]
 pub(crate) mod fuzz;
 mod health;
+mod job_gauges;
 pub mod json;
 mod leases;
 mod listener;
@@ -265,7 +267,7 @@ impl HttpApi {
     }
 
     /// The content of `/metrics`: usually that of an exporter for the crate `metrics`, in the text format of Prometheus. It
-    /// is called for each request, after the gauges for the state of the agent were set.
+    /// is called for each request, after the gauges for the state of the agent were set. The gauges of jobs are put before it.
     ///
     /// The exporter must use version 0.25 of that crate, or it gets nothing. It needs the feature `metrics`.
     pub fn metrics(mut self, render: impl Fn() -> String + Send + Sync + 'static) -> Self {
@@ -355,6 +357,7 @@ fn checked_routes() -> Routes {
         ("/v1/members", get(queries::members)),
         ("/v1/leases", get(queries::leases)),
         ("/v1/waiters", get(queries::waiters)),
+        ("/v1/jobs", get(queries::jobs)),
         ("/v1/holder", get(queries::holder)),
         ("/v1/is-current", get(queries::is_current)),
         ("/v1/history", get(queries::history)),

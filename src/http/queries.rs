@@ -217,6 +217,22 @@ pub(super) async fn waiters(
     })))
 }
 
+/// A page of the scheduled jobs.
+pub(super) async fn jobs(
+    State(shared): State<Arc<Shared>>,
+    Extension(caller): Extension<HttpCaller>,
+    query: Result<Query<ListQuery>, QueryRejection>,
+) -> Result<Json<Value>, Problem> {
+    let Query(query) = query.map_err(Problem::invalid)?;
+    let after = query.check(&caller)?.map(|(name, _)| name);
+    let _work = shared.admit_work(Class::Query, LIST_COST).await?;
+    let (jobs, more) = shared.agent.jobs_page(&query.prefix, after, page_size(query.limit)).await?;
+
+    // A position has the same form in all lists, although a job needs no number.
+    let next = if more { jobs.last().map(|job| format!("0:{}", job.name)) } else { None };
+    Ok(Json(json!({ "jobs": jobs.iter().map(json::job).collect::<Value>(), "next": next })))
+}
+
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct HistoryQuery {

@@ -8,7 +8,7 @@ pub mod leases {
     pub use crate::{
         lease::{LeaseRequest, Released, Transferred, Waiters},
         state_machine::{
-            HolderInfo, LockDelayInfo, NameReport, NewHolder, Revocation, RunInfo, Slot, TransferTo,
+            HolderInfo, JobInfo, LockDelayInfo, NameReport, NewHolder, Revocation, RunInfo, Slot, TransferTo,
             WaiterInfo,
         },
         types::{LeaseId, Mode, Name, SetInfo, look_alike},

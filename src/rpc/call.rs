@@ -10,7 +10,7 @@ use super::{
 use crate::{
     config::Timing,
     raft::Member,
-    state_machine::{HolderInfo, NameReport, Outcome, Revocation, TransferTo, WaiterInfo},
+    state_machine::{HolderInfo, JobInfo, NameReport, Outcome, Revocation, TransferTo, WaiterInfo},
     types::{AgentName, LeaseId, Name, NodeId, Token},
 };
 
@@ -94,6 +94,10 @@ impl Call<Outcome> {
         Self::proposal(Request::Revoke { name, token, by, reason, successor })
     }
 
+    pub(crate) fn retire_job(name: Name, token: Token) -> Self {
+        Self::proposal(Request::RetireJob { name, token })
+    }
+
     pub(crate) fn set_memory_budget(bytes: u64, seen: u64) -> Self {
         Self::proposal(Request::SetMemoryBudget { bytes, seen })
     }
@@ -161,6 +165,10 @@ impl Call<()> {
         limit: u32,
     ) -> Call<Page<(Name, WaiterInfo)>> {
         call!(Request::Waiters { prefix, after, limit }, Response::Waiters { waiters, more } => (waiters, more))
+    }
+
+    pub(crate) fn jobs(prefix: String, after: Option<Name>, limit: u32) -> Call<Page<JobInfo>> {
+        call!(Request::Jobs { prefix, after, limit }, Response::Jobs { jobs, more } => (jobs, more))
     }
 
     pub(crate) fn watch(filter: Filter, after: Option<u64>, timeout_ms: u64) -> Call<Changes> {

@@ -9,7 +9,9 @@ use crate::{
     config::Timing,
     raft::FLEET_VERSION,
     rpc::{DirectoryState, Filter, LeasesSince, OlderLeases},
-    state_machine::{Acquire, Command, DIAGNOSIS_VERSION, SETS_VERSION, SWEEP_VERSION, TransferTo},
+    state_machine::{
+        Acquire, Command, DIAGNOSIS_VERSION, JOBS_VERSION, SETS_VERSION, SWEEP_VERSION, TransferTo,
+    },
     transport::Method,
     types::{
         AgentName, ClusterId, LeaseId, Name, NameSet, NodeId, Role, Token, limits::BATCHED_METADATA_BYTES_MAX,
@@ -196,6 +198,10 @@ pub(crate) enum Request {
     Waiters { prefix: String, after: Option<(Name, u64)>, limit: u32 },
     /// Asks which of these waiters hold or have ended, as far as the agent's replica knows. It looks at one page of them.
     DecidedWaiters { leases: Vec<LeaseId> },
+    /// Asks for a page of the scheduled jobs, by name. Linearizable. The fields are those of `Leases`.
+    Jobs { prefix: String, after: Option<Name>, limit: u32 },
+    /// Proposes a log entry. Retries with the same token, that of the job's last run, are harmless.
+    RetireJob { name: Name, token: Token },
 }
 
 /// A [`Request`] in a batch. It is a type of its own, so that a batch can't contain batches.
@@ -278,10 +284,12 @@ impl Request {
             | Self::DecidedWaiters { .. }
             | Self::Transfer { .. }
             | Self::ExpireNow { .. }
+            | Self::RetireJob { .. }
             | Self::Revoke { .. } => Role::Client,
             Self::Holder { .. }
             | Self::Leases { .. }
             | Self::Waiters { .. }
+            | Self::Jobs { .. }
             | Self::Status
             | Self::AppliedIndex
             | Self::ReadIndex
@@ -301,6 +309,7 @@ impl Request {
             }
             Self::Waiters { .. } => SETS_VERSION,
             Self::DecidedWaiters { .. } => SWEEP_VERSION,
+            Self::Jobs { .. } | Self::RetireJob { .. } => JOBS_VERSION,
             _ => OLDEST_FORMAT_VERSION,
         }
     }
@@ -338,6 +347,7 @@ impl Request {
             | Self::Batch(_)
             | Self::Transfer { .. }
             | Self::Revoke { .. }
+            | Self::RetireJob { .. }
             | Self::Join { .. }
             | Self::RemoveSelf { .. }
             | Self::Members
@@ -356,6 +366,7 @@ impl Request {
             | Self::Holder { .. }
             | Self::Leases { .. }
             | Self::Waiters { .. }
+            | Self::Jobs { .. }
             | Self::Status
             | Self::AppliedIndex
             | Self::Watch { .. }

@@ -66,7 +66,9 @@ impl Request {
     fn lease_use(&self) -> Option<(LeaseUse, LeaseScope<'_>)> {
         match self {
             Self::Acquire(acquire) => Some((LeaseUse::Acquire, LeaseScope::Name(&acquire.name))),
-            Self::Revoke { name, .. } => Some((LeaseUse::Revoke, LeaseScope::Name(name))),
+            Self::Revoke { name, .. } | Self::RetireJob { name, .. } => {
+                Some((LeaseUse::Revoke, LeaseScope::Name(name)))
+            }
             Self::Holder { name }
             | Self::NameReport { name, .. }
             | Self::History { filter: Filter::Name(name), .. }
@@ -75,6 +77,7 @@ impl Request {
             }
             Self::Leases { prefix, .. }
             | Self::Waiters { prefix, .. }
+            | Self::Jobs { prefix, .. }
             | Self::History { filter: Filter::Prefix(prefix), .. }
             | Self::Watch { filter: Filter::Prefix(prefix), .. } => {
                 Some((LeaseUse::Read, LeaseScope::Prefix(prefix)))
@@ -152,8 +155,21 @@ mod tests {
     use super::*;
     use crate::{
         rpc::{LeasesSince, OlderLeases},
-        types::{ClusterId, LeasePermissions},
+        types::{ClusterId, LeasePermissions, Name, Token},
     };
+
+    #[test]
+    fn retiring_a_job_needs_the_permission_to_revoke_its_name() {
+        let revoke = vec!["test/*".parse().unwrap()];
+        let leases = Arc::new(LeasePermissions { revoke, ..LeasePermissions::all() });
+        let may_retire = |role, name| {
+            let request = Request::RetireJob { name: Name::new(name).unwrap(), token: Token::new(1) };
+            request.check_permission(&Rights { role, leases: leases.clone() }, None).is_ok()
+        };
+
+        assert!(may_retire(Role::Client, "test/job"));
+        assert!(!may_retire(Role::Client, "payroll") && !may_retire(Role::Reader, "test/job"));
+    }
 
     #[test]
     fn each_acquire_of_a_batch_needs_the_callers_name_and_permission() {

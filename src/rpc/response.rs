@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     rpc::{Changes, InitReply, Introduction, MemberReport, PastEvent, RequestError, StatusReport},
     state_machine::{
-        FinalState, HolderInfo, LeaseIdState, LeaseTable, NameReport, Outcome, Revocation, WaiterInfo,
+        FinalState, HolderInfo, JobInfo, LeaseIdState, LeaseTable, NameReport, Outcome, Revocation,
+        WaiterInfo,
     },
     types::{LeaseId, Name, NodeId, Token},
 };
@@ -70,6 +71,12 @@ pub(crate) enum Response {
     },
     /// The response to `DecidedWaiters`.
     DecidedWaiters(Vec<(LeaseId, QueueStatus)>),
+    /// The response to `Jobs`.
+    Jobs {
+        jobs: Vec<JobInfo>,
+        /// Whether there is another page.
+        more: bool,
+    },
 }
 
 impl Response {

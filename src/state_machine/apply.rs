@@ -97,6 +97,7 @@ impl LeaseTable {
                 self.revoke(ctx, name, *token, revocation)
             }
             Command::SetMemoryBudget { bytes, seen } => self.set_memory_budget(ctx, *bytes, *seen),
+            Command::RetireJob { name, token } => self.retire_job(name, *token),
             #[cfg(feature = "test-support")]
             Command::SkipTokens { count } => self.skip_tokens(*count),
         };
@@ -293,6 +294,7 @@ impl LeaseTable {
         self.usage.remove(name, &lease.owner, lease.extra_bytes());
         self.note_ended(ctx, name, &lease, (reason, exit_code), None);
         if lease.options.period_ms > 0 {
+            self.running_jobs.remove(name);
             if was_used {
                 self.end_run(ctx, name, &lease, exit_code, has_expired);
             } else {

@@ -14,6 +14,7 @@
 //! | `Transfer` | lease id and attempt | the lease id has ended, or the attempt has failed before |
 //! | `Revoke` | name *and token* | the token doesn't hold the name any more, or is revoked |
 //! | `SetMemoryBudget` | `seen` | the budget was changed after `seen` |
+//! | `RetireJob` | name and token | the job is retired, or its last run has another token |
 //!
 //! A `Revoke` by name alone could hit the next holder when it is retried. A `Transfer` without the attempt
 //! would break rule L1: the first copy finds no waiter, the holder continues to use its lease, a waiter
@@ -25,7 +26,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Event, ExpiryCause, SETS_VERSION, SLOTS_VERSION, SWEEP_VERSION, SlotRequest,
+    Event, ExpiryCause, JOBS_VERSION, SETS_VERSION, SLOTS_VERSION, SWEEP_VERSION, SlotRequest,
     runs::{EXACT_RUNS_VERSION, TICKS_VERSION},
 };
 #[cfg(feature = "test-support")]
@@ -88,6 +89,7 @@ impl fmt::Display for Entry {
             Command::Transfer { lease_id, .. } => write!(f, "transfer {lease_id}"),
             Command::Revoke { name, token, by, .. } => write!(f, "revoke {name} token {token} by {by}"),
             Command::SetMemoryBudget { bytes, .. } => write!(f, "set the memory budget to {bytes} bytes"),
+            Command::RetireJob { name, token } => write!(f, "retire the job {name} after token {token}"),
             #[cfg(feature = "test-support")]
             Command::SkipTokens { count } => write!(f, "skip {count} tokens"),
         }
@@ -177,6 +179,13 @@ pub(crate) enum Command {
         verdict: Verdict,
         acquire: Acquire,
     },
+    /// Hides a job from the list until its next run; see `jobs.rs`.
+    RetireJob {
+        name: Name,
+        /// The token of its last run.
+        #[serde(with = "Since::<JOBS_VERSION>")]
+        token: u64,
+    },
     /// Only exists in the [artificial format version](crate::codec::artificial_version) of tests.
     #[cfg(feature = "test-support")]
     SkipTokens {
@@ -201,6 +210,15 @@ impl Command {
         match self {
             Self::Acquire(acquire) | Self::JudgedAcquire { acquire, .. } => Some(acquire),
             _ => None,
+        }
+    }
+
+    /// The format version that the cluster needs for a request with this command.
+    pub(crate) fn version_min(&self) -> u8 {
+        match self {
+            Self::Acquire(acquire) => acquire.version_min(),
+            Self::RetireJob { .. } => JOBS_VERSION,
+            _ => OLDEST_FORMAT_VERSION,
         }
     }
 

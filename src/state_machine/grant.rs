@@ -26,6 +26,9 @@ impl LeaseTable {
         let token = lease.token;
         self.index_program(|index| index.add_lease(&lease));
         self.by_ttl.insert(lease.ttl_ms, lease.lease_id);
+        if lease.options.period_ms > 0 {
+            self.running_jobs.insert(name.clone(), ());
+        }
         self.locations.insert(lease.lease_id, LeaseLocation::Holder(name.clone(), token));
         Arc::make_mut(self.names.entry(name.clone()).or_default()).holders.insert(lease);
         Some(token)

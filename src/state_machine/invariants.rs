@@ -160,6 +160,13 @@ impl LeaseTable {
             let is_valid = (1..=PERIOD_MS_MAX).contains(&run.period_ms) && run.duration_ms.is_some();
             require(is_valid, 6, || format!("the last run of {name} is {run:?}"))?;
         }
+        let running = self
+            .names
+            .iter()
+            .filter(|(_, state)| state.holders.iter().any(|lease| lease.options.period_ms > 0));
+        require(running.map(|(name, _)| name).eq(self.running_jobs.keys()), 6, || {
+            format!("the running jobs are listed as {:?}", self.running_jobs.keys())
+        })?;
         let mut memory = self.check_sets()?;
         for (name, state) in &self.names {
             let leases = state.holders.iter().map(|lease| (&lease.owner.agent, lease.extra_bytes()));

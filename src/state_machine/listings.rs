@@ -46,10 +46,10 @@ impl Deref for WaiterView<'_> {
     }
 }
 
-type Source<'a, T> = Box<dyn Iterator<Item = T> + 'a>;
+pub(super) type Source<'a, T> = Box<dyn Iterator<Item = T> + 'a>;
 
 /// Merges sources that are sorted by a key.
-fn merged<'a, T: 'a, K: Ord>(
+pub(super) fn merged<'a, T: 'a, K: Ord>(
     sources: impl IntoIterator<Item = Source<'a, T>>,
     key: impl Fn(&T) -> K + 'a,
 ) -> Source<'a, T> {

@@ -22,6 +22,7 @@
 //! | What must always hold? | `invariants.rs` |
 //! | How much memory may leases take? | `memory_budget.rs` |
 //! | When can a scheduled job run? | `slots.rs`; `runs.rs` remembers its runs |
+//! | Which jobs have failed or are overdue? | `jobs.rs` |
 //! | How is the table stored? | `snapshot.rs` |
 //!
 //! # How this module supports the guarantees
@@ -69,6 +70,7 @@ pub(crate) mod fuzz;
 mod grant;
 mod holders;
 mod invariants;
+mod jobs;
 mod listings;
 mod memory_budget;
 mod metadata;
@@ -122,6 +124,7 @@ use serde::{Deserialize, Serialize};
 pub use self::{
     command::TransferTo,
     event::{EndReason, ExpiryCause, Revocation},
+    jobs::JobInfo,
     name_report::{HolderInfo, LockDelayInfo, NameReport, RunInfo, WaiterInfo},
     outcome::NewHolder,
     slots::{MissReason, Slot},
@@ -130,6 +133,7 @@ pub(crate) use self::{
     command::{Acquire, BATCHES_VERSION, Command, DIAGNOSIS_VERSION, Entry, Owner, Verdict},
     event::Event,
     invariants::Violation,
+    jobs::JOBS_VERSION,
     listings::LeaseView,
     name_report::{WAITER_METADATA_BYTES_MAX, time_of, unix_ms},
     origin::{ORIGIN_VERSION, Origin},
@@ -189,6 +193,8 @@ pub(crate) struct LeaseTable {
     by_ttl: TtlIndex,
     /// The last run of each scheduled job.
     runs: BTreeMap<Name, Run>,
+    /// The keys of `names` whose holder is a run.
+    running_jobs: BTreeMap<Name, ()>,
     /// The number of waiters in all queues.
     waiter_count: usize,
     /// The lease ids that have ended.

@@ -83,6 +83,8 @@ pub(crate) enum Outcome {
     SlotNotBegun { leader_unix_ms: u64 },
     /// `Acquire`: its slot will never be granted. The lease id can't be used again.
     SlotMissed(MissReason),
+    /// `RetireJob`: the run with this token is hidden, or is not the job's last one any more.
+    JobRetired,
     /// This `Acquire` doesn't wait, and only waiters are in its way. Without a verdict, nothing changed. The leader finds the answer
     /// for the caller (`sets/obstacles.rs`), so this is never sent.
     #[serde(skip)]

@@ -61,7 +61,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Acquire, FinalState, LeaseRecord, LeaseTable, Outcome, Owner, RunInfo, SLOTS_VERSION, Slot,
+    Acquire, FinalState, JOBS_VERSION, LeaseRecord, LeaseTable, Outcome, Owner, RunInfo, SLOTS_VERSION, Slot,
     apply::ApplyContext, name_report::time_of, queue::Ticket, rare_options::RareOptions,
 };
 use crate::{
@@ -102,9 +102,17 @@ pub(crate) struct Run {
     pub(super) heir: Option<LeaseId>,
     #[serde(with = "Since::<SLOTS_VERSION>")]
     pub(super) slot: Option<Slot>,
+    /// Only hides the job from the list (`jobs.rs`).
+    #[serde(with = "Since::<JOBS_VERSION>")]
+    pub(super) is_retired: bool,
 }
 
 impl Run {
+    /// The end of its slot, or else of its period.
+    pub(super) fn end_of_slot_unix_ms(&self) -> u64 {
+        self.slot.map_or(self.period_start_unix_ms.saturating_add(self.period_ms), |slot| slot.end_unix_ms)
+    }
+
     /// The earliest tick that is due after this run, with this period.
     fn next_unix_ms(&self, period_ms: u64) -> u64 {
         let next_period = self.period_start_unix_ms.saturating_add(period_ms - period_ms / 10);
@@ -153,7 +161,7 @@ impl LeaseTable {
         self.latest_run(name).map(|run| run.info())
     }
 
-    fn latest_run(&self, name: &Name) -> Option<Run> {
+    pub(super) fn latest_run(&self, name: &Name) -> Option<Run> {
         let lease = self.holder(name).map(|view| view.lease).filter(|lease| lease.options.period_ms > 0);
         lease.map(|lease| self.run_of(name, lease)).or_else(|| self.runs.get(name).cloned())
     }
@@ -189,6 +197,7 @@ impl LeaseTable {
             tick_unix_ms,
             heir: None,
             slot,
+            is_retired: false,
         }
     }
 

@@ -31,13 +31,13 @@
 //! Clients of release 0.2.0 name a period and a tick instead (`runs.rs`). Both kinds can run one job during a rollout: the run of a slot
 //! counts as a tick at its start, and a tick spends the slot that is current a tenth of a period later.
 
-use std::fmt;
+use std::{cmp::Reverse, collections::BinaryHeap, fmt};
 
 use chrono::{DateTime, SecondsFormat, Utc};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Acquire, LeaseTable, Outcome, RunInfo, acquire::PERIOD_MS_MAX, name_report::time_of,
+    Acquire, JOBS_VERSION, LeaseTable, Outcome, RunInfo, acquire::PERIOD_MS_MAX, name_report::time_of,
     rare_options::RareOptions, runs::Run, unix_ms,
 };
 use crate::{
@@ -235,22 +235,25 @@ impl LeaseTable {
         *horizon = if is_far_ahead(*horizon, now_unix_ms) { unix_ms } else { unix_ms.max(*horizon) };
     }
 
-    /// Makes room for a new job in a full table, by forgetting the oldest run whose slot or period is over.
+    /// Makes room for a new job in a full table, by forgetting the oldest runs whose slot or period is over.
     pub(super) fn make_room_for_job(&mut self, now_unix_ms: u64, name: &Name) {
         if self.usage.runs < self.limits.runs || self.runs.contains_key(name) {
             return;
         }
 
-        let is_over = |run: &Run| {
-            let end_of_period = run.period_start_unix_ms.saturating_add(run.period_ms);
-            run.slot.map_or(end_of_period, |slot| slot.end_unix_ms) <= now_unix_ms
-        };
-        let candidates = self.runs.iter().filter(|(_, run)| is_over(run));
-        let oldest = candidates.map(|(name, run)| (run.spent_unix_ms(run.period_ms), name)).min();
-        let Some((spent_unix_ms, name)) = oldest.map(|(time, name)| (time, name.clone())) else { return };
+        // The leases and waiters of known jobs count beside their records, so the table can be over its limit. Older formats forget one
+        // run all the same.
+        let needed = if self.version < JOBS_VERSION { 1 } else { self.usage.runs - self.limits.runs + 1 };
+        let over = self.runs.iter().filter(|(_, run)| run.end_of_slot_unix_ms() <= now_unix_ms);
+        let mut by_age: BinaryHeap<_> =
+            over.map(|(name, run)| Reverse((run.spent_unix_ms(run.period_ms), name))).collect();
+        let oldest = std::iter::from_fn(|| by_age.pop()).take(needed);
+        let oldest: Vec<(u64, Name)> = oldest.map(|Reverse((time, name))| (time, name.clone())).collect();
 
-        self.runs.remove(&name);
-        self.usage.remove_run();
-        self.forget_slots_until(spent_unix_ms, now_unix_ms);
+        for (spent_unix_ms, name) in oldest {
+            self.runs.remove(&name);
+            self.usage.remove_run();
+            self.forget_slots_until(spent_unix_ms, now_unix_ms);
+        }
     }
 }

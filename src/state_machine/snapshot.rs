@@ -290,6 +290,7 @@ impl LeaseTable {
         self.index_program(|index| index.add_lease(&lease));
         if lease.options.period_ms > 0 {
             self.usage.add_run();
+            self.running_jobs.insert(name.clone(), ());
         }
         let holders = &mut Arc::make_mut(self.names.entry(name).or_default()).holders;
         if holders.iter().next_back().is_some_and(|last| last.token >= token) {

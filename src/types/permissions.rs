@@ -38,7 +38,7 @@ pub struct Permissions {
 pub struct LeasePermissions {
     /// To acquire and to read.
     pub acquire: Vec<NamePattern>,
-    /// To revoke, to transfer and to read.
+    /// To revoke, to transfer, to retire a job and to read.
     pub revoke: Vec<NamePattern>,
     /// To read: the holder, the queue and the changes.
     pub read: Vec<NamePattern>,

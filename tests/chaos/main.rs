@@ -78,6 +78,7 @@ mod given_up_leases;
 mod graceful_stops;
 mod guarded_work;
 mod injected_bugs;
+mod job_list;
 mod job_results;
 mod kept_leases;
 mod lasting;

@@ -77,7 +77,7 @@ fn grant_that_its_caller_has_abandoned_is_no_run() {
             sleep_until(&sim, (10 + 6 * step) * S - 200 * MS - step * 40 * MS).await;
             let job = agent.lease(&format!("job-{step}")).cron("*/2 * * * * *");
             match sim.spawn_on(host, job.acquire()).await.unwrap() {
-                Ok(run) => run.release().await.unwrap(),
+                Ok(run) => _ = run.release().await.unwrap(),
                 Err(AcquireError::SlotMissed { reason: MissReason::Ended, .. }) => missed += 1,
                 Err(error) => panic!("{error}"),
             }

@@ -30,6 +30,9 @@ tests:
       - { series: leasehold_overload_total, values: 0x10 1+1x10 }
       - { series: leasehold_late_renewals_total, values: 0x10 1+1x10 }
       - { series: 'leasehold_ended_total{reason="renewal_timeout"}', values: 0x18 1x2 }
+      - { series: 'leasehold_job_failed{instance="a",name="invoices"}', values: 0x10 1x10 }
+      - { series: 'leasehold_job_failed{instance="b",name="invoices"}', values: 0x10 1x10 }
+      - { series: 'leasehold_job_overdue{instance="a",name="backup"}', values: 0x10 1x10 }
     promql_expr_test:
       - { expr: ALERTS, eval_time: 10m, exp_samples: [] }
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -47,6 +50,8 @@ tests:
           - { labels: '{alertname="LeaseholdDiskFull"}', value: 1 }
           - { labels: '{alertname="LeaseholdCertificateExpires"}', value: 1 }
           - { labels: '{alertname="LeaseholdLeaseExpired"}', value: 1 }
+          - { labels: '{alertname="LeaseholdJobFailed"}', value: 1 }
+          - { labels: '{alertname="LeaseholdJobOverdue"}', value: 1 }
           - { labels: '{alertname="LeaseholdLeaseLost"}', value: 1 }
           - { labels: '{alertname="LeaseholdSlowCommits"}', value: 1 }
           - { labels: '{alertname="LeaseholdOverloaded"}', value: 1 }

@@ -10,7 +10,8 @@ const HISTOGRAM_SUFFIX: &str = "_bucket";
 #[test]
 fn alerts_use_only_metrics_that_exist() {
     let read = |path: &str| fs::read_to_string(repository_root().join(path)).unwrap();
-    let (alerts, metrics) = (read("deploy/prometheus/alerts.yml"), read("src/metrics.rs"));
+    let (alerts, metrics) =
+        (read("deploy/prometheus/alerts.yml"), read("src/metrics.rs") + &read("src/http/job_gauges.rs"));
     let code: Vec<&str> = metrics.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
     let code = code.join("\n");
     let (mut missing, mut count) = (Vec::new(), 0);
@@ -26,6 +27,6 @@ fn alerts_use_only_metrics_that_exist() {
             }
         }
     }
-    assert!(missing.is_empty(), "src/metrics.rs doesn't have:\n{}", missing.join("\n"));
+    assert!(missing.is_empty(), "the library doesn't export:\n{}", missing.join("\n"));
     assert!(count > 10, "only {count} names were found: the search is broken");
 }

@@ -22,7 +22,7 @@ use crate::{
     names::Names,
     own_leases::{OwnLeases, end_of_lookup},
     process::{Process, ProcessBound},
-    reports::{HolderFields, MemberFields, NameFields, WaiterFields},
+    reports::{HolderFields, JobFields, MemberFields, NameFields, WaiterFields},
     shards::{JoinOptions, ShardWorker},
     terms::Terms,
     waiter_tests::WaiterTests,
@@ -248,6 +248,14 @@ impl Handle {
                     return Ok::<Vec<(_, WaiterFields)>, Failure>(all.collect());
                 }
             }
+        })
+    }
+
+    fn jobs(&self, py: Python<'_>, prefix: String) -> PyResult<Call> {
+        let connection = self.open_connection(py)?;
+        Call::start(py, async move {
+            let jobs = connection.jobs(&prefix).await;
+            jobs.map(|jobs| jobs.into_iter().map(JobFields::from).collect::<Vec<_>>())
         })
     }
 

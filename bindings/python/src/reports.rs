@@ -3,7 +3,7 @@
 use leasehold::{
     elections::Leader,
     events::{Change, ChangeKind, ExpiryCause},
-    leases::{HolderInfo, Mode, NameReport, SetInfo, WaiterInfo},
+    leases::{HolderInfo, JobInfo, Mode, NameReport, SetInfo, WaiterInfo},
     members::MemberReport,
     shards::WorkerInfo,
 };
@@ -114,6 +114,36 @@ impl From<NameReport> for NameFields {
             holder_count: report.holder_count,
             waiters: report.waiters.into_iter().map(WaiterFields::from).collect(),
             waiter_count: report.waiter_count,
+        }
+    }
+}
+
+#[derive(IntoPyObject)]
+pub(crate) struct JobFields {
+    name: String,
+    slot: Option<f64>,
+    next_slot: f64,
+    agent: String,
+    started: f64,
+    duration: Option<f64>,
+    exit_code: Option<i32>,
+    failed: bool,
+    overdue: bool,
+}
+
+impl From<JobInfo> for JobFields {
+    fn from(job: JobInfo) -> Self {
+        let run = job.last_run;
+        Self {
+            name: job.name.to_string(),
+            slot: run.slot.map(|slot| seconds_since_1970(slot.start().timestamp_millis())),
+            next_slot: seconds_since_1970(run.next.timestamp_millis()),
+            agent: run.agent.to_string(),
+            started: seconds_since_1970(run.started.timestamp_millis()),
+            duration: run.duration.map(|duration| duration.as_secs_f64()),
+            exit_code: run.exit_code,
+            failed: job.has_failed,
+            overdue: job.is_overdue,
         }
     }
 }

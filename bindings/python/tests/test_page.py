@@ -288,6 +288,26 @@ def test_failed_job_is_not_green(page: Page, agent: HttpAgent) -> None:
         assert is_green(page.get_by_text(f"cron got {name}"), "color") == has_succeeded
 
 
+def test_jobs_are_listed_with_the_failed_ones_first(page: Page, agent: HttpAgent) -> None:
+    for number in range(11):
+        agent.release(agent.acquire("web1", name=f"backup-{number:02}", cron="@yearly"))
+    agent.release(agent.acquire("web2", name="z/<b>invoices</b>", cron="@yearly"), 3)
+    page.goto(agent.url_with_password)
+
+    expect(column(page, "jobs", "Result")).to_have_text(["failed (exit code 3)"] + ["ok"] * 9)
+    expect(column(page, "jobs", "Name").first).to_have_text("z/<b>invoices</b>")
+    expect(column(page, "jobs", "On").first).to_have_text("web2")
+    expect(page.locator("#jobs-pager")).to_contain_text("1 to 10 of 12")
+
+    agent.acquire("web3", name="z/<b>invoices</b>", cron="@yearly", retry_failed=True)
+    page.locator("#filter").fill("z/")
+    expect(column(page, "jobs", "Result")).to_have_text([re.compile("running for .*, after a failure")])
+    page.set_viewport_size({"width": 360, "height": 640})
+    assert page.evaluate("document.documentElement.scrollWidth") <= 360
+    page.locator("#filter").fill("none")
+    expect(page.locator("#jobs-section")).to_be_hidden()
+
+
 def test_simultaneous_leases_do_not_cover_each_other(page: Page, agent: HttpAgent) -> None:
     for number in range(10):
         agent.acquire(f"reader-{number}", name="catalog", mode="shared")

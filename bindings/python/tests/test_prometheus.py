@@ -15,6 +15,7 @@ import urllib.request
 from contextlib import ExitStack
 from pathlib import Path
 
+import leasehold
 import pytest
 from conftest import QUIET, Program, command_line, free_addresses, wait_until
 
@@ -81,6 +82,37 @@ def test_alert_fires_when_two_of_three_agents_are_killed(tmp_path: Path) -> None
         wait_until(lambda: query(address, 'ALERTS{alertname="LeaseholdNoLeader", alertstate="firing"}'))
         survivors = wait_until(lambda: query(address, "leasehold_ready == 0"))
         assert [labels["agent"] for labels in survivors] == [leader["agent"]]
+
+
+@pytest.mark.skipif(not shutil.which("prometheus"), reason="needs the program prometheus")
+def test_alerts_name_a_failed_and_an_overdue_job_until_they_are_retired(tmp_path: Path) -> None:
+    address, listen, target = free_addresses(3)
+    failed, stopped = 'the "monthly" \\bill', "backup"
+
+    def alerts() -> set[tuple[str, str]]:
+        firing = query(address, 'ALERTS{alertname=~"LeaseholdJob.*", alertstate="firing"}')
+        return {(labels["alertname"], labels["name"]) for labels in firing}
+
+    with ExitStack() as stack:
+        agent = stack.enter_context(leasehold.Agent("a", listen=listen, discover=listen, expect=1, ttl_max=2))
+        agent.serve_http(target)
+        stack.callback(stack.enter_context(start_prometheus(address, [target], tmp_path)).kill)
+
+        # The cluster grants no slot that began before its first grant.
+        with agent.lock("probe"):
+            daily = time.strftime("%S %M %H * * *", time.gmtime(time.time() + 1))
+        agent.lock(failed, cron=daily).acquire().release(3)
+        agent.lock("healthy", cron=daily).acquire().release(0)
+        agent.lock(stopped, cron="* * * * * *").acquire().release(0)
+
+        wait_until(lambda: len(alerts()) >= 2)
+        assert alerts() == {("LeaseholdJobFailed", failed), ("LeaseholdJobOverdue", stopped)}
+        listed = subprocess.check_output([command_line(), "jobs", stopped, "--connect", listen], text=True)
+        assert "! overdue since" in listed
+
+        for name in (failed, stopped):
+            subprocess.run([command_line(), "jobs", "--retire", name, "--connect", listen], check=True)
+        wait_until(lambda: not alerts())
 
 
 @pytest.mark.skipif(not shutil.which("prometheus"), reason="needs the program prometheus")

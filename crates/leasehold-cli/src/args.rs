@@ -47,6 +47,9 @@ pub(crate) enum Command {
     /// List the leases that are held
     #[command(after_help = commands::query::LEASES_HELP)]
     Leases(LeasesArgs),
+    /// List the scheduled jobs, with their last results
+    #[command(after_help = commands::jobs::HELP)]
+    Jobs(commands::jobs::JobsArgs),
     /// Show what happened to a lease, and why it was not acquired
     #[command(after_help = commands::history::HELP)]
     History(HistoryArgs),

@@ -145,6 +145,7 @@ impl LeaderHandler {
             Request::Revoke { name, token, by, reason, successor } => {
                 Command::Revoke { name, token, by, reason, successor }
             }
+            Request::RetireJob { name, token } => Command::RetireJob { name, token: token.get() },
             Request::SetMemoryBudget { bytes, seen } => Command::SetMemoryBudget { bytes, seen },
             other => {
                 return Err(RequestError::Refused(
@@ -182,12 +183,13 @@ impl LeaderHandler {
         now: Moment,
         allowed_ttl_ms: &mut Option<u64>,
     ) -> Result<(), RequestError> {
-        let Command::Acquire(acquire) = command else { return Ok(()) };
-        let needed = acquire.version_min();
+        let needed = command.version_min();
         if needed > OLDEST_FORMAT_VERSION && self.lessor.cluster_version() < needed {
             // A member could not read the entry. The sender has seen a later version, so this replica is behind.
             return Err(RequestError::Unavailable(upgrade_needed(needed).into()));
         }
+
+        let Command::Acquire(acquire) = command else { return Ok(()) };
         if acquire.needs_durable_voters && !self.consensus.has_durable_majority() {
             return Err(RequestError::Refused(FORGETS_RUNS.into()));
         }

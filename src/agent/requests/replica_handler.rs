@@ -18,7 +18,11 @@ use crate::{
         Call, Changes, Query, QueryReply, QueueStatus, Request, RequestError, Response, StatusReport,
         first_page,
     },
-    runtime::{self, Either, clock::Clock, watch},
+    runtime::{
+        self, Either,
+        clock::{self, Clock},
+        watch,
+    },
     state_machine::{HolderInfo, NameReport, WaiterInfo},
     transport::Transport,
     types::{Deadline, LeaseId, Name, NodeId, floor_ms, limits::PAGE_MAX},
@@ -299,6 +303,13 @@ impl ReplicaHandler {
                 });
                 let (waiters, more) = first_page(waiters, page_size(*limit));
                 Response::Waiters { waiters, more }
+            }
+            Request::Jobs { prefix, after, limit } => {
+                self.leader.catch_up(within).await?;
+                let reading = self.replica.read();
+                let jobs = reading.table().jobs(prefix, after.as_ref(), clock::wall_unix_ms());
+                let (jobs, more) = first_page(jobs, page_size(*limit));
+                Response::Jobs { jobs, more }
             }
             Request::Watch { filter, after, timeout_ms } => {
                 let timeout = Duration::from_millis(*timeout_ms).min(within);

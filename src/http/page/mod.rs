@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | the first line | whether the cluster grants, and how many more failures it survives |
 //! | Members | each agent; those that the leader doesn't hear come first; without a quorum, the voters that must return |
+//! | Jobs | each scheduled job with its last run; those that have failed or are overdue come first |
 //! | Contended | the leases that have waiters, the longest queue first, and free names that a waiter needs |
 //! | Shard groups | the workers of each group, their numbers of shards, the shards without an owner, and the shards and workers that keep failing |
 //! | Leases | the leases outside of shard groups, with one row for a set; a click on a name shows its queue |
@@ -25,6 +26,7 @@ const PAGE: &str = concat!(
     include_str!("overview.js"),
     include_str!("update.js"),
     include_str!("tables.js"),
+    include_str!("jobs.js"),
     include_str!("timeline.js"),
     include_str!("refresh.js"),
     "</script>\n",

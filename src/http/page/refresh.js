@@ -43,7 +43,7 @@ async function get(path, query = {}) {
   throw new Error(body?.detail ?? `The answer with status ${status} is not the agent's. Check the agent, and any proxy before it.`);
 }
 
-// A window of the leases or the waiters. It grows to the end of a shard group, within a limit that the largest one fits in.
+// A window of the leases, the waiters or the jobs. It grows to the end of a shard group, within a limit that the largest one fits in.
 async function loadWindow(list, prefix, after) {
   const rows = [];
   do {
@@ -77,6 +77,7 @@ async function loadOverview(prefix, after) {
   const leases = await loadWindow("leases", prefix, after);
   // The list of waiters may fail. Each lease still has their number.
   const waiters = await loadWindow("waiters", prefix).catch(error => ({ rows: [], error }));
+  const jobs = await loadWindow("jobs", prefix).catch(error => ({ rows: [], error }));
   const cuts = [after, leases.next].filter(Boolean).map(position => position.slice(position.indexOf(":") + 1));
   const groups = shardGroups(leases.rows, cuts);
   // A filter for the names of a group lists them.
@@ -89,15 +90,18 @@ async function loadOverview(prefix, after) {
     cuts.length && "Not all leases are loaded, so shard groups and names of sets may be missing. Next and the filter show others.",
     waiters.next && "Not all waiters are loaded. Filter by name to see others.",
     waiters.error && `The waiters are unknown: ${waiters.error.message}`,
+    jobs.next && "Not all jobs are loaded. Filter by name to see others.",
+    jobs.error && `The jobs are unknown: ${jobs.error.message}`,
   ];
   const entries = leaseEntries(leases.rows.filter(isListed), waiters.rows);
-  return { prefix, after, next: leases.next, entries, contended, groups, folded, note: notes.filter(Boolean).join(" ") };
+  return { prefix, after, next: leases.next, entries, jobs: jobs.rows, contended, groups, folded, note: notes.filter(Boolean).join(" ") };
 }
 
 function showOverview() {
   if (!overview) return;
-  const { prefix, after, next, entries, contended, groups, folded, note, members, past, isFresh } = overview;
+  const { prefix, after, next, entries, jobs, contended, groups, folded, note, members, past, isFresh } = overview;
   showMembers(members);
+  showJobs(jobs);
   update($("incomplete"), note);
   $("incomplete").hidden = !note;
   $("contended-section").hidden = !contended.length;
@@ -166,7 +170,7 @@ function showTolerance({ grants, grants_in_ms, failure_tolerance, expected_failu
 
 function showNoMajority(past, members) {
   overview = null;
-  for (const id of ["incomplete", "contended-section", "groups-section", "members-pager", "leases-pager"]) $(id).hidden = true;
+  for (const id of ["incomplete", "jobs-section", "contended-section", "groups-section", "members-pager", "leases-pager"]) $(id).hidden = true;
   update($("leases"), emptyRow(6, "Unknown without a majority."));
   update($("members"), ...members.map(knownMemberRow));
   showHistory(past, [], new Map(), false);
@@ -297,7 +301,7 @@ function watch() {
 function applyFilter() {
   history.replaceState(null, "", `#${encodeURIComponent($("filter").value)}`);
   windows = [];
-  pages.contended = pages.groups = pages.leases = pageAfterMove = 0;
+  pages.jobs = pages.contended = pages.groups = pages.leases = pageAfterMove = 0;
   watch();
   refresh();
 }

@@ -1,9 +1,9 @@
 // Shows the members, the contended names, the shard groups and the leases, one page of each at a time.
 
-const PAGE_ROWS = { members: 10, contended: 10, groups: 10, leases: 25 };
+const PAGE_ROWS = { members: 10, jobs: 10, contended: 10, groups: 10, leases: 25 };
 const DETAILS_MAX = 50, SILENT_MS = 3000;
 // The page that each table shows, counted from 0.
-const pages = { members: 0, contended: 0, groups: 0, leases: 0 };
+const pages = { members: 0, jobs: 0, contended: 0, groups: 0, leases: 0 };
 // The row whose details are shown: its table, its key, and the report on its name, which arrives later.
 let opened = null;
 

@@ -1,5 +1,6 @@
 //! The OpenAPI document describes exactly the routes, and the fields that they return.
 
+mod jobs;
 mod request_body;
 mod tls;
 
@@ -86,6 +87,7 @@ async fn openapi_document_has_exactly_the_fields_of_the_answers() {
         ("POST", "/v1/acquire", subtree.to_owned(), "/set", "Set"),
         ("POST", "/v1/acquire", job(4), "", "Held"),
         ("POST", "/v1/acquire", job(5), "/last_run", "Run"),
+        ("GET", "/v1/jobs", String::new(), "/jobs/0", "Job"),
     ] {
         let answer = request(&router, method, path, &content).await;
         let bytes = body::to_bytes(answer.into_body(), 100_000).await.unwrap();

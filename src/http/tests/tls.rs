@@ -104,6 +104,8 @@ async fn certificate_or_token_decides_what_another_machine_may_do() {
         ("another lease", Some(&billing), "", acquire("invoices/1", "billing", ids[1]), 403),
         ("all leases", Some(&billing), "", get("/v1/leases"), 403),
         ("its leases", Some(&billing), "", get("/v1/leases?prefix=orders/"), 200),
+        ("all jobs", Some(&billing), "", get("/v1/jobs"), 403),
+        ("its jobs", Some(&billing), "", get("/v1/jobs?prefix=orders/"), 200),
         ("another watch", Some(&billing), "", get("/v1/watch?name=invoices"), 403),
         ("a token", None, &*bearer, acquire("orders/3", "shell", ids[1]), 200),
         ("a token", None, &*bearer, get("/v1/holder?name=invoices"), 403),

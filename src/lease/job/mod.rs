@@ -6,6 +6,7 @@
 //! | `schedule.rs` | finds the slots of a cron expression |
 //! | `dialects.rs` | refuses the expressions that other schedulers read differently |
 //! | `host_zone.rs` | finds the time zone of this host, only to refuse a schedule that lacks one |
+//! | `list.rs` | lists the jobs of the cluster, and retires one |
 //! | `slot_loop.rs` | takes one slot after the other, for a singleton |
 //! | `src/state_machine/slots.rs` | decides whether a slot is granted |
 //!
@@ -15,6 +16,7 @@
 mod dialects;
 #[cfg(feature = "cron")]
 mod host_zone;
+mod list;
 #[cfg(feature = "cron")]
 mod schedule;
 #[cfg(feature = "cron")]
@@ -86,6 +88,7 @@ impl LeaseRequest {
     ///
     /// The expression has the five fields of a crontab, or six with the second first. A *slot* lasts from one of its times to the
     /// next, and [`Lease::slot`] tells which one a lease is for. Give each schedule a name of its own.
+    /// [`jobs`](crate::ClusterHandle::jobs) lists the last run of each job.
     ///
     /// What the dialects of cron read differently is refused: a restricted day beside a restricted weekday, a weekday as a number
     /// beside `?`, and a step from one weekday. Write `MON#1` for the first Monday, `+MON` if the day must match as well, and names.

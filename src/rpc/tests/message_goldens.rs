@@ -17,8 +17,8 @@ use crate::{
         RequestError, Response, TimedRequest,
     },
     state_machine::{
-        Acquire, EndReason, ExpiryCause, FinalState, HolderInfo, LockDelayInfo, NameReport, Outcome, Owner,
-        Revocation, RunInfo, TransferTo, WaiterInfo,
+        Acquire, EndReason, ExpiryCause, FinalState, HolderInfo, JobInfo, LockDelayInfo, NameReport, Outcome,
+        Owner, Revocation, RunInfo, TransferTo, WaiterInfo,
     },
     testing::golden,
     types::{AgentName, LeaseId, Mode, Name, NameSet, NodeId, SetInfo, Token, limits},
@@ -285,6 +285,8 @@ fn encoding_of_requests_matches_golden_files() {
         }),
         Request::Waiters { prefix: "orders".to_owned(), after: Some((name(), LARGE)), limit: 1 << 17 },
         Request::DecidedWaiters { leases: vec![id(0x11)] },
+        Request::Jobs { prefix: "orders".to_owned(), after: Some(name()), limit: 1 << 17 },
+        Request::RetireJob { name: name(), token: token() },
     ];
     let goldens = check_all("request", all, |request| match request {
         Request::Acquire(_) => "acquire",
@@ -319,6 +321,8 @@ fn encoding_of_requests_matches_golden_files() {
         Request::Init { .. } => "init",
         Request::Waiters { .. } => "waiters",
         Request::DecidedWaiters { .. } => "decided_waiters",
+        Request::Jobs { .. } => "jobs",
+        Request::RetireJob { .. } => "retire_job",
         Request::OlderLeases(_) => "older_leases",
     });
     golden::check_all_variants::<Request>(&goldens);
@@ -393,6 +397,10 @@ fn encoding_of_responses_matches_golden_files() {
         Response::Init(crate::rpc::InitReply::Exists(crate::types::ClusterId::from_bits(7))),
         Response::Waiters { waiters: vec![(name(), set_waiter())], more: true },
         Response::DecidedWaiters(vec![(id(0x11), QueueStatus::Holding(token()))]),
+        Response::Jobs {
+            jobs: vec![JobInfo { name: name(), last_run: run_info(), has_failed: true, is_overdue: false }],
+            more: true,
+        },
     ];
     let goldens = check_all("response", all, |response| match response {
         Response::Outcome(_) => "outcome",
@@ -402,6 +410,7 @@ fn encoding_of_responses_matches_golden_files() {
         Response::Leases { .. } => "leases",
         Response::Waiters { .. } => "waiters",
         Response::DecidedWaiters(_) => "decided_waiters",
+        Response::Jobs { .. } => "jobs",
         Response::Status(_) => "status",
         Response::Index(_) => "index",
         Response::Failed(_) => "failed",

@@ -88,6 +88,7 @@ fn commands() -> Vec<(&'static str, Command)> {
         revoke(token),
         Command::SetMemoryBudget { bytes: 1 << 40, seen: (1 << 40) + 1 },
         Command::Grant { swept_at: 1 << 40, grants: vec![(id(0x11), 0), (id(0x22), 1_023)] },
+        Command::RetireJob { name: name(), token: token.get() },
         judged(Verdict::Stays),
         judged(Verdict::Passes { choice: 1_023 }),
     ];
@@ -103,6 +104,7 @@ fn commands() -> Vec<(&'static str, Command)> {
             Command::Revoke { .. } => "revoke",
             Command::SetMemoryBudget { .. } => "set_memory_budget",
             Command::Grant { .. } => "grant",
+            Command::RetireJob { .. } => "retire_job",
             Command::JudgedAcquire { verdict: Verdict::Stays, .. } => "acquire_that_stays",
             Command::JudgedAcquire { verdict: Verdict::Passes { .. }, .. } => "acquire_that_passes",
             Command::SkipTokens { .. } => "skip_tokens",
@@ -193,6 +195,7 @@ fn outcomes() -> Vec<(String, Outcome)> {
         Outcome::AlreadyRevoked,
         Outcome::NotHeld,
         Outcome::MemoryBudgetSet,
+        Outcome::JobRetired,
         Outcome::AlreadyRan(Box::new(run_info())),
         Outcome::GrantedAny { name: name(), token },
     ];
@@ -250,6 +253,7 @@ fn outcomes() -> Vec<(String, Outcome)> {
             Outcome::AlreadyRevoked => "already_revoked",
             Outcome::NotHeld => "not_held",
             Outcome::MemoryBudgetSet => "memory_budget_set",
+            Outcome::JobRetired => "job_retired",
             Outcome::AlreadyRan(_) => "already_ran",
             Outcome::GrantedAny { .. } => "granted_any",
             Outcome::SetHeld { .. } => "set_held",

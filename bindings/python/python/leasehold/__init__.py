@@ -85,7 +85,7 @@ from ._from_env import afrom_env, from_env
 from ._lease import Lease, Lost, Recalled
 from ._lock import Lock
 from ._peers import Peers
-from ._reports import Change, Holder, Leader, Member, NameReport, SetInfo, Waiter, Worker
+from ._reports import Change, Holder, Job, Leader, Member, NameReport, SetInfo, Waiter, Worker
 from ._secret import Secret, Ticket
 from ._shards import Shard, ShardWorker, shard_of
 from ._sql_fence import SqlFence
@@ -107,6 +107,7 @@ __all__ = [
     "Fence",
     "FencedObject",
     "Holder",
+    "Job",
     "Leader",
     "Lease",
     "LeaseLost",

@@ -33,7 +33,7 @@ from ._names import Names, checked_name_type, examine_name
 from ._owners import Owner
 from ._pickling import explain_refusals
 from ._processes import close_at_exit
-from ._reports import Holder, Member, NameReport, Waiter
+from ._reports import Holder, Job, Member, NameReport, Waiter
 from ._shards import Shard, ShardWorker, checked_count
 from ._watch import Watch
 from ._yielding import YieldTo, yield_options
@@ -400,6 +400,16 @@ class Cluster:
         """`waiters` for asyncio."""
         examine_name(prefix, is_prefix=True)
         return _waiters(await result(self._handle.waiters(prefix)))
+
+    def jobs(self, prefix: str = "") -> list[Job]:
+        """The scheduled jobs whose names start with the prefix. The cluster knows a job from its first run on."""
+        examine_name(prefix, is_prefix=True)
+        return [Job.from_fields(job) for job in wait(self._handle.jobs(prefix))]
+
+    async def ajobs(self, prefix: str = "") -> list[Job]:
+        """`jobs` for asyncio."""
+        examine_name(prefix, is_prefix=True)
+        return [Job.from_fields(job) for job in await result(self._handle.jobs(prefix))]
 
     def watch(
         self, name: str, *, prefix: bool = False, since: int | None = None, current: bool = False

@@ -116,6 +116,36 @@ class NameReport:
 
 
 @dataclass(frozen=True)
+class Job:
+    """A scheduled job, with its present run, or else its last one. The times are in UTC."""
+
+    name: str
+    """The name."""
+    slot: datetime | None
+    """The time of the schedule that the run is for. `None` for a run from before 0.3.0."""
+    next_slot: datetime
+    """The next time of the schedule."""
+    agent: str
+    """The name of the agent or client that runs the job, or ran it."""
+    started: datetime
+    """When the run began."""
+    duration: float | None
+    """How many seconds the run took. `None` while it runs."""
+    exit_code: int | None
+    """0 for a success. `None` while it runs, and if its holder died or lost the lease."""
+    failed: bool
+    """Whether the last finished run has failed. A run under way doesn't change that."""
+    overdue: bool
+    """Whether `next_slot` was a minute ago or more: the run hangs, or no process has started the next one."""
+
+    @classmethod
+    def from_fields(cls, fields: dict[str, Any]) -> Job:
+        names = [name for name in ("slot", "next_slot", "started") if fields[name] is not None]
+        times: dict[str, Any] = {name: datetime.fromtimestamp(fields[name], timezone.utc) for name in names}
+        return cls(**{**fields, **times})
+
+
+@dataclass(frozen=True)
 class Leader:
     """The leader of an election."""
 

@@ -63,7 +63,7 @@ the slot in which it was started. In the last 5 s of a slot, or its last tenth
 if that is shorter, it waits for the next one. The command finds the slot's time
 in LEASEHOLD_SLOT.
   - One host runs the job. The others exit with 0, and print nothing, except on
-    a terminal. `leasehold holder nightly` shows the last run.
+    a terminal. `leasehold jobs` shows the last run.
   - A run fails if its exit code isn't 0, if the job is missing on that host, or
     if the host dies. A later start in that slot runs nothing, says why, and
     exits with 79. With --retry-failed, hosts that try during the run wait for

@@ -12,6 +12,7 @@ pub(crate) mod hook;
 pub(crate) mod host_agent;
 pub(crate) mod init;
 pub(crate) mod is_current;
+pub(crate) mod jobs;
 pub(crate) mod local_server;
 pub(crate) mod manual;
 #[cfg(feature = "mcp")]
@@ -67,6 +68,7 @@ pub(crate) async fn execute(command: Command) -> Result<ExitCode, CliError> {
         Command::Holder(args) => query::holder(args).await?,
         Command::IsCurrent(args) => return is_current::is_current(args).await,
         Command::Leases(args) => query::leases(args).await?,
+        Command::Jobs(args) => jobs::jobs(args).await?,
         Command::History(args) => history::history(args).await?,
         Command::Watch(args) => watch::watch(args).await?,
         Command::Run(args) => return run::run(args, &warnings).await.map(ExitCode::from),

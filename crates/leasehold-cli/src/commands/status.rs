@@ -1,5 +1,6 @@
 //! `status`: how safe a cluster is, its agents, and what is wrong with them.
 
+mod jobs;
 mod silent_aliases;
 mod summary;
 mod survey;
@@ -36,6 +37,7 @@ survive a power cut. It warns if the loss of one of several zones would stop the
 cluster. It promises the opposite only if all voters have --zone, and then names
 the zones with their votes. It warns of a failing query for DNS records, which
 would block the next bootstrap. It also shows the time left of a bootstrap wait.
+One line names the jobs that have failed or are overdue; see `leasehold jobs`.
 None of these changes the exit code.
 Without a quorum, it names the voters that must return, as far as the answering
 agents know; those agents may only be cut off.
@@ -80,7 +82,8 @@ A monitoring system should check that:
   - certificate_expires is at least 30 days away;
   - memory_used is below 80 % of memory_budget;
   - in `leasehold members --json`, last_contact_ms is below 1000, and stalled_ms
-    is null or below 60000.
+    is null or below 60000;
+  - in `leasehold jobs --json`, failed and overdue are false.
 
 With --wait, the expected number of voters is the larger of --expect and
 --voters-min, at most --voters-max, rounded down to an odd number. With --lan,
@@ -140,7 +143,8 @@ fn print_survey(survey: &Survey, json: bool) -> Result<(), CliError> {
     }
     let of_agents = find_problems(survey).into_iter().map(|problem| problem.to_string());
     let mut problems = summary::find_problems(survey).into_iter().chain(of_agents);
-    problems.try_for_each(|problem| output::print_line(&format!("! {problem}")))
+    problems.try_for_each(|problem| output::print_line(&format!("! {problem}")))?;
+    survey.jobs.as_ref().and_then(jobs::describe).map_or(Ok(()), |line| output::print_line(&line))
 }
 
 /// Whether this agent runs, and has not got the log entry that makes it a member yet.

@@ -10,6 +10,7 @@ pub(crate) fn warnings(command: &Command) -> Vec<String> {
         Command::Holder(args) => vec![Some(&args.name)],
         Command::IsCurrent(args) => vec![Some(&args.name)],
         Command::Leases(args) => vec![Some(&args.prefix)],
+        Command::Jobs(args) => vec![Some(&args.prefix), args.retire.as_ref()],
         Command::History(args) => vec![args.name.as_ref()],
         Command::Watch(args) => vec![args.name.as_ref(), args.prefix.as_ref()],
         Command::Run(args) => args.names.iter().chain(&args.subtrees).chain(&args.holder).map(Some).collect(),

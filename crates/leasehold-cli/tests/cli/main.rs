@@ -39,6 +39,7 @@ mod http;
 mod input_files;
 mod input_flags;
 mod is_current;
+mod jobs;
 #[cfg(target_os = "linux")]
 mod large_permissions;
 mod leave_running;

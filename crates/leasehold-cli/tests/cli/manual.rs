@@ -178,6 +178,7 @@ fn help_documents_exit_codes_and_json_fields() {
             "name held agent node token since ttl_ms mode permits holders waiters revoked metadata set subtree size any",
         ),
         ("is-current", "name token current"),
+        ("jobs", "name failed overdue last_run retired"),
         (
             "run",
             "event name names subtrees waiting_for queued position waiters acquired agent token ttl_ms lost reason released not_acquired failed detail",

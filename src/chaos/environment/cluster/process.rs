@@ -111,7 +111,7 @@ impl SimCluster {
             return FORMAT_VERSION;
         }
         let chosen = match self.0.rng.borrow_mut().below(8) {
-            0 | 1 => crate::state_machine::DIAGNOSIS_VERSION,
+            0 | 1 => crate::state_machine::SLOTS_VERSION,
             2 | 3 => FORMAT_VERSION,
             _ => ARTIFICIAL_VERSION,
         };

@@ -461,6 +461,7 @@ impl ReferenceModel {
                 }
                 Outcome::MemoryBudgetSet
             }
+            Command::RetireJob { .. } => Outcome::JobRetired,
             Command::SkipTokens { .. } => Outcome::Bootstrapped,
         }
     }

@@ -1,6 +1,7 @@
 //! Tests of each rule as a short scenario, and of the limits.
 
 mod diagnosis;
+mod jobs;
 mod runs;
 mod sets;
 mod sharing;

@@ -10,13 +10,13 @@ use super::{
 };
 use crate::state_machine::{Mode, Sweep};
 
-const HOUR: u64 = 60 * 60 * 1_000;
+pub(super) const HOUR: u64 = 60 * 60 * 1_000;
 const DAY: u64 = 24 * HOUR;
 /// A midnight, a day after the bootstrap.
-const START: u64 = 20_000 * DAY;
+pub(super) const START: u64 = 20_000 * DAY;
 
 /// An acquire of "orders" by agent `a<n>`, for a slot of the schedule with this length.
-fn job(n: u128, start_unix_ms: u64, length_ms: u64) -> Acquire {
+pub(super) fn job(n: u128, start_unix_ms: u64, length_ms: u64) -> Acquire {
     in_slot(n, Slot { start_unix_ms, end_unix_ms: start_unix_ms + length_ms, schedule: length_ms as u32 })
 }
 
@@ -30,7 +30,7 @@ fn tick(n: u128) -> Acquire {
 }
 
 impl Scenario {
-    fn formed_at(at: u64, has_no_predecessor: bool, limits: TableLimits) -> Self {
+    pub(super) fn formed_at(at: u64, has_no_predecessor: bool, limits: TableLimits) -> Self {
         let mut scenario = Self { table: LeaseTable::with_limits(limits), index: 0, events: vec![] };
         scenario.table.raise_version(SLOTS_VERSION);
         scenario.apply_at(at, Command::Bootstrap { tokens_above: token(0), has_no_predecessor });
@@ -42,13 +42,13 @@ impl Scenario {
     }
 
     #[track_caller]
-    fn run_at(&mut self, at: u64, acquire: Acquire, exit_code: i32) {
+    pub(super) fn run_at(&mut self, at: u64, acquire: Acquire, exit_code: i32) {
         let lease_id = acquire.lease_id;
         assert_granted(&self.acquire_at(at, acquire));
         self.apply_at(at, Command::Release { lease_id, exit_code: Some(exit_code) });
     }
 
-    fn restore(&mut self) {
+    pub(super) fn restore(&mut self) {
         self.table = LeaseTable::restore(&self.table.snapshot().to_bytes()).unwrap();
     }
 }
@@ -58,7 +58,7 @@ fn assert_hidden(outcome: &Outcome) {
     assert!(matches!(outcome, Outcome::SlotMissed(MissReason::OtherSchedule(_))), "{outcome:?}");
 }
 
-fn before_cluster(horizon: u64) -> Outcome {
+pub(super) fn before_cluster(horizon: u64) -> Outcome {
     Outcome::SlotMissed(MissReason::BeforeCluster { horizon: time_of(horizon) })
 }
 

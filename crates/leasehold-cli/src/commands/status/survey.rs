@@ -18,6 +18,7 @@ use std::collections::BTreeSet;
 use chrono::{DateTime, Utc};
 use leasehold::{
     errors::ReadError,
+    leases::JobInfo,
     members::{ClusterHealth, MemberRole, MemberStatus, Slowdown, StatusReport},
 };
 
@@ -49,6 +50,8 @@ pub(super) struct Survey {
     pub(super) latest: Option<StatusReport>,
     /// `None` if no leader with a majority has answered.
     pub(super) health: Option<ClusterHealth>,
+    /// The scheduled jobs. `None` without a majority.
+    pub(super) jobs: Option<Result<Vec<JobInfo>, ReadError>>,
     /// Why no agent has told its status.
     pub(super) failure: Option<NotConnected>,
 }

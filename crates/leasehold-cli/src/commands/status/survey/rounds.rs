@@ -1,9 +1,10 @@
-//! Takes a [`Survey`] in four rounds. The questions of one round are asked at once.
+//! Takes a [`Survey`] in five rounds. The questions of one round are asked at once.
 //!
 //! 1. The connected agent tells its status, with the members that it knows.
 //! 2. Those members and the given agents tell theirs.
 //! 3. So do the members that only the second round has shown.
 //! 4. Agents with a quorum tell the health of the cluster.
+//! 5. If the cluster works, it lists its jobs.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -26,7 +27,7 @@ use crate::{
     error::CliError,
 };
 
-/// The question about the health has this time, also after a silent member has used up the rest.
+/// The questions about the health and the jobs each have this time, also after a silent member has used up the rest.
 const HEALTH_TIME_MIN: Duration = Duration::from_secs(1);
 
 impl Survey {
@@ -84,9 +85,14 @@ impl Survey {
         .await;
         results.retain(|(address, result)| result.is_ok() || !silent_aliases.contains(address));
 
-        let mut survey = Self { results, asked, latest: Some(latest), health, failure: None };
+        let mut survey = Self { results, asked, latest: Some(latest), health, ..Self::default() };
         survey.remove_aliases();
         survey.discount_missing_voters();
+
+        if survey.health.is_some() {
+            let jobs = limit.wait_at_least(HEALTH_TIME_MIN, client.jobs("")).await;
+            survey.jobs = Some(jobs.unwrap_or_else(|| Err(limit.silence())));
+        }
         Ok(survey)
     }
 

@@ -199,6 +199,8 @@ mod switch {
         OnlyVoterIgnoresSilence,
         /// Agents in memory get votes beside agents with data directories.
         StorageMixes,
+        /// Agents in memory that durable voters have kept out form a cluster when those stop.
+        DurableVotersForgotten,
         /// An executor takes a will for ended although its process lives.
         LivingWillExecuted,
         /// An executor ends the leases of the node that has written a will, instead of the lease ids in it.

@@ -130,6 +130,10 @@ fn advise(reason: &WaitFor) -> Advice {
                  `cluster_name` (--cluster-name)"
             ],
         ),
+        WaitFor::ReturnOfDurableVoters => Advice::new(
+            "this agent is in memory, and forms no new cluster, because the voters with data directories that it has met may return",
+            text!["start it with `learner_only` (--learner-only), or restart it once those directories are gone"],
+        ),
         WaitFor::WholeRound => Advice::passing("asking the remaining agents for a cluster"),
         WaitFor::WholeAnswer => Advice::new(
             "waiting for an answer of the name service about both IPv4 and IPv6, because a cluster may run at either",
@@ -359,7 +363,9 @@ impl Diagnose for Hindrance {
             Self::OtherTiming { difference } => text!["it has another timing ({difference})"]
                 .help("give all agents the same (`profile`, --profile)"),
 
-            Self::Starting => text!["it is starting, or discovery doesn't show it its own address yet"],
+            Self::Starting => {
+                text!["it is starting, discovery doesn't show it its own address yet, or its log has another reason"]
+            }
             Self::NotReadyToForm => {
                 text!["it has new hints, or knows of a cluster that this agent doesn't reach"]
             }

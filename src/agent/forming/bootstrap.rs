@@ -164,7 +164,7 @@ pub(crate) enum BootstrapResponse {
         /// The error.
         detail: String,
     },
-    /// To `Promise`: refused, because the plan has another node at the address of this founder.
+    /// To `Promise`: refused, because the plan has another node at the address of this founder, or this one takes part in none.
     NotInPlan {
         /// The node id of this founder.
         node: NodeId,
@@ -245,6 +245,8 @@ impl Bootstrapper {
             BootstrapRequest::Promise(plan) if !plan.members.contains_key(&self.node) => {
                 BootstrapResponse::NotInPlan { node: self.node }
             }
+            // The coordinator's last round may be older than that.
+            BootstrapRequest::Promise(_) if stance.is_kept_out => BootstrapResponse::NotInPlan { node: self.node },
             BootstrapRequest::Promise(plan) => match self.promise(plan) {
                 Ok(()) => BootstrapResponse::Promised,
                 Err(PromiseError::OtherCluster(cluster)) => BootstrapResponse::OtherCluster { cluster },

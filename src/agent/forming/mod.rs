@@ -56,6 +56,7 @@
 //! | --- | --- |
 //! | newcomer | an agent without a cluster |
 //! | candidate, covers | an agent that has a vote, or may get one; a list has its address, or all entries of its list (`belonging/coverage.rs`) |
+//! | kept out | an agent in memory that has waited outside of durable voters, and so takes part in no new cluster |
 //! | founders | the agents in the plan of a new cluster |
 //! | guide | another newcomer with an earlier address, which this one keeps asking instead of all hosts |
 //! | survivor | an agent that has forgotten its cluster, because most voters have ended in memory |

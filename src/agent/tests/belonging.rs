@@ -111,6 +111,7 @@ impl Scene {
             is_commanded: false,
             steady_for: LONG,
             survived: None,
+            is_kept_out: false,
             allows_even_voters: false,
             missing_answers: Default::default(),
             caller: None,

@@ -13,7 +13,7 @@
 //! | [`l9`] | everything acknowledged is in the log, and every running agent has it in the end |
 //! | [`l10`] | holders get one reason for a loss, and it is true; watchers get every change in order |
 //! | [`l11`] | while faults last and a majority works, leases stay, names are granted, and the leader stays |
-//! | [`l12`] | no cluster makes its first grant while an earlier one runs, or has a valid lease |
+//! | [`l12`] | no cluster makes its first grant while an earlier one runs, has a valid lease, or will grant again |
 //! | [`l13`] | no slot of a scheduled job runs twice, and the record of each run is true |
 //! | [`l14`] | while the cluster grants, each singleton works, is queued, or pauses for a stated time |
 //! | [`fence`] | the tokens of admitted writes never decrease |

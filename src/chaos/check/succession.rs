@@ -8,7 +8,8 @@ use crate::{
     types::LeaseId,
 };
 
-/// No cluster makes its first grant while an earlier one runs, or has a valid lease. A disaster recovery is no new cluster.
+/// No cluster makes its first grant while an earlier one runs, or has a valid lease, and the earlier one never grants again. A
+/// disaster recovery is no new cluster.
 #[must_use]
 pub fn l12(history: &History) -> Vec<Violation> {
     let granting = history.clusters.iter().filter_map(|(id, run)| Some((run.first_grant()?, *id, run)));
@@ -26,6 +27,8 @@ pub fn l12(history: &History) -> Vec<Violation> {
                 && run.leases.iter().any(|lease| is_valid(history, lease, *at))
             {
                 "has a valid lease"
+            } else if run.leases.values().any(|lease| lease.granted > *at) {
+                "is only stopped, and grants again later"
             } else {
                 continue;
             };
@@ -36,7 +39,7 @@ pub fn l12(history: &History) -> Vec<Violation> {
     found
 }
 
-/// A cluster whose directories reopen later had ended. So only the processes count that exist at this time.
+/// Directories may reopen later, only to find their successor. So only the processes count that exist at this time.
 fn runs(history: &History, cluster: &ClusterRun, at: Duration) -> bool {
     let has_begun = |process: usize| history.processes.get(process).is_some_and(|run| run.from <= at);
     cluster.last_commits.iter().any(|(process, committed)| *committed > at && has_begun(*process))

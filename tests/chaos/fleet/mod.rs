@@ -61,7 +61,7 @@ mod wrong_clocks;
 mod zones;
 
 /// The bugs that have a story here.
-pub(crate) const BUGS: [InjectedBug; 16] = [
+pub(crate) const BUGS: [InjectedBug; 17] = [
     InjectedBug::FormsAfterTimeout,
     InjectedBug::FormsWithoutListedAgent,
     InjectedBug::FleetSkipsWait,
@@ -78,6 +78,7 @@ pub(crate) const BUGS: [InjectedBug; 16] = [
     InjectedBug::TrialReplacesCluster,
     InjectedBug::OnlyVoterIgnoresSilence,
     InjectedBug::StorageMixes,
+    InjectedBug::DurableVotersForgotten,
 ];
 
 /// Runs the story that finds this bug, with or without the bug.
@@ -106,6 +107,7 @@ pub(crate) fn run_story_of(seed: u64, bug: InjectedBug, is_injected: bool) -> Re
         InjectedBug::TrialReplacesCluster => disks.run(one_cluster::plug_in_a_running_trial),
         InjectedBug::OnlyVoterIgnoresSilence => disks.run(one_cluster::start_the_directory_of_a_trial),
         InjectedBug::StorageMixes => disks.run(mixed_storage::add_agents_of_the_other_kind),
+        InjectedBug::DurableVotersForgotten => disks.run(mixed_storage::stop_the_durable_voters),
         _ => unreachable!("{bug:?} has no story"),
     }
 }
@@ -121,7 +123,8 @@ fn bugs_of_a_fleet_are_found() {
             | InjectedBug::FormsWithoutEvidence => "two clusters",
             InjectedBug::UnlistedAgentsVote
             | InjectedBug::InitIgnoresSilence
-            | InjectedBug::OnlyVoterIgnoresSilence => "L12",
+            | InjectedBug::OnlyVoterIgnoresSilence
+            | InjectedBug::DurableVotersForgotten => "L12",
             InjectedBug::TrialReplacesCluster => "the trial stops",
             InjectedBug::StorageMixes => "learner_only",
             InjectedBug::ForgetsAfterOneAnswer | InjectedBug::HintsCountAsComplete => {

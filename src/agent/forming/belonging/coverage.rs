@@ -26,6 +26,9 @@
 //! Agents in memory leave no trace of their cluster. They could form one while the durable agents are stopped, and those
 //! would return with smaller tokens. And votes in memory beside durable ones can be lost so that neither kind may go
 //! on. So an agent forms or joins a cluster only with candidates of its own kind. A directory always reopens.
+//!
+//! An agent in memory that has waited outside of durable voters is *kept out*. When those stop, they leave the list, and may still
+//! return. So it takes part in no new cluster for the rest of its process.
 
 use std::ptr;
 
@@ -127,13 +130,19 @@ impl<'a> View<'a> {
     }
 }
 
-/// Why this agent can't form a cluster with these others.
+/// Why this agent can't form a cluster with these others, which have none.
 pub(super) fn wait_to_form<'a>(view: View<'a>, others: impl Iterator<Item = Answered<'a>>) -> Option<Wait> {
     let own = view.own;
     if !is_candidate(own) {
         return None;
     }
-    let others: Vec<Answered<'_>> = others.filter(|(_, agent)| is_candidate(agent)).collect();
+    let mut others: Vec<Answered<'_>> = others.filter(|(_, agent)| is_candidate(agent)).collect();
+    let other_kind =
+        others.iter().copied().filter(|(_, agent)| agent.member.in_memory != own.member.in_memory);
+    let for_storage = wait_for_storage(own, other_kind);
+
+    // An agent that isn't ready doesn't tell its hosts, and blocks the cluster anyway.
+    others.retain(|(_, agent)| agent.is_ready_to_form());
 
     // The others promise without a check of their own, so each pair counts.
     let mut gaps = find_gaps(view, others.iter().copied(), others.iter().copied());
@@ -143,9 +152,15 @@ pub(super) fn wait_to_form<'a>(view: View<'a>, others: impl Iterator<Item = Answ
         }
     }
 
-    let other_kind =
-        others.iter().copied().filter(|(_, agent)| agent.member.in_memory != own.member.in_memory);
-    wait_for_lists(view, gaps, false).or_else(|| wait_for_storage(own, other_kind))
+    wait_for_lists(view, gaps, false).or(for_storage)
+}
+
+/// Whether this agent may vote and is in memory, while candidates of this cluster have data directories.
+pub(super) fn is_kept_out_of(view: View<'_>, cluster: ClusterId) -> bool {
+    injected!(StorageMixes => return false);
+    injected!(DurableVotersForgotten => return false);
+    let is_durable_candidate = |(_, member): Answered<'_>| is_candidate(member) && !member.member.in_memory;
+    is_candidate(view.own) && view.own.member.in_memory && view.answered_of(cluster).any(is_durable_candidate)
 }
 
 /// Why this agent can't join this cluster.

@@ -122,6 +122,8 @@ pub(crate) struct Stance {
     pub(crate) has_vote: bool,
     /// See [`Introduction::is_only_voter`].
     pub(crate) is_only_voter: bool,
+    /// Whether durable voters have kept it out, so that it takes part in no new cluster (`coverage.rs`). This outlives the node.
+    pub(crate) is_kept_out: bool,
 }
 
 enum State {

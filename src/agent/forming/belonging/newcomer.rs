@@ -94,6 +94,8 @@ pub(crate) struct Newcomer<'a> {
     pub(crate) steady_for: Duration,
     /// The voters of the cluster that this agent has forgotten.
     pub(crate) survived: Option<&'a Voters>,
+    /// See [`Stance::is_kept_out`](super::Stance::is_kept_out).
+    pub(crate) is_kept_out: bool,
     /// The listed hosts and names, or the members to join beside hints, that have not answered.
     pub(crate) missing_answers: Hindrances,
     /// From where a member of any cluster calls this agent, and its description.
@@ -106,9 +108,13 @@ impl Newcomer<'_> {
             return decision;
         }
 
-        // An agent that isn't ready doesn't tell its hosts, and blocks the cluster anyway.
-        let others =
-            self.view.round.agents.iter().filter(|(host, agent)| self.obstacle(host, agent).is_none());
+        if self.is_kept_out {
+            return Decision::Wait(WaitFor::ReturnOfDurableVoters.into());
+        }
+
+        let others = self.view.round.agents.iter();
+        let others = others
+            .filter(|(host, agent)| matches!(self.obstacle(host, agent), None | Some(Hindrance::Starting)));
         let wait = coverage::wait_to_form(self.view, others).or_else(|| {
             if self.is_commanded { self.wait_to_form_by_command() } else { self.wait_to_form_by_itself() }
         });
@@ -178,6 +184,17 @@ impl Newcomer<'_> {
                 .map_or(Decision::Join { host, cluster }, Decision::Wait),
             None => Decision::Wait(self.wait_for_leader(clusters)),
         })
+    }
+
+    /// Whether this agent is in memory, and the cluster of its fleet has durable voters. They count also without a leader.
+    pub(super) fn meets_durable_voters(&self) -> bool {
+        let clusters = self.possible_clusters();
+        let to_join = self.cluster_to_join(&clusters).map(|(_, cluster)| cluster);
+
+        // A stale address of another fleet must not block this one for good.
+        let mut certain =
+            clusters.iter().filter(|seen| seen.verdict == Verdict::Ours || Some(seen.known.id) == to_join);
+        certain.any(|seen| coverage::is_kept_out_of(self.view, seen.known.id))
     }
 
     /// The clusters that may be that of this fleet.

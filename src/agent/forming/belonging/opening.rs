@@ -125,7 +125,8 @@ impl Opening {
     ) -> Transition {
         context.contacts.forget_last_round();
         context.sampler = Sampler::default();
-        context.stance = Stance { may_forget: true, ..Stance::default() };
+        context.stance =
+            Stance { may_forget: true, is_kept_out: context.stance.is_kept_out, ..Stance::default() };
         if let Some(Directory { node, has_log, has_commands, voters, .. }) = &directory {
             context.stance.has_vote = voters.members.contains_key(node);
             context.stance.is_only_voter = *has_log && voters.members.keys().eq([node]);

@@ -51,6 +51,7 @@ pub(crate) enum WaitFor {
 
     // A newcomer that has found none.
     ClusterOfCaller { beside: Option<Box<WaitFor>> },
+    ReturnOfDurableVoters,
     WholeRound,
     WholeAnswer,
     ListedAgents,

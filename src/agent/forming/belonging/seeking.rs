@@ -125,18 +125,22 @@ impl Seeking {
             }
         }
 
-        let newcomer = Newcomer {
+        let mut newcomer = Newcomer {
             view,
             voters_max: context.rules.voters_max,
             allows_even_voters: context.rules.allows_even_voters,
             is_commanded,
             steady_for: self.steady.length(context.now),
             survived: context.survived.as_ref(),
+            is_kept_out: context.stance.is_kept_out,
             missing_answers: context.rules.missing_answers(round),
             caller: context.contacts.calling_member(context.now),
         };
-        context.stance.readiness = readiness(&newcomer);
         let decision = newcomer.decide();
+
+        newcomer.is_kept_out |= matches!(decision, Decision::Wait(_)) && newcomer.meets_durable_voters();
+        context.stance.is_kept_out = newcomer.is_kept_out;
+        context.stance.readiness = readiness(&newcomer);
         self.outlast_rivals(context, view, decision)
     }
 
@@ -212,7 +216,7 @@ fn ask_again(context: &mut Context, view: View<'_>) {
 
 fn readiness(newcomer: &Newcomer<'_>) -> Readiness {
     let round = newcomer.view.round;
-    if round.is_unlisted() {
+    if round.is_unlisted() || newcomer.is_kept_out {
         return Readiness::NotReady;
     }
 

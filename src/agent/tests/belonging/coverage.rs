@@ -158,6 +158,44 @@ fn newcomer_of_the_other_kind_of_storage_waits_unless_it_never_votes() {
 }
 
 #[test]
+fn agent_that_was_kept_out_only_joins() {
+    for is_commanded in [false, true] {
+        let cases =
+            [("a:abc b:abc c:abc", "once those directories are gone"), ("a:abc b:abc1 c:abc1", "join 1")];
+        assert_each(&cases, |scene| step(Newcomer { is_kept_out: true, is_commanded, ..scene.newcomer() }));
+    }
+}
+
+#[test]
+fn only_durable_voters_keep_a_candidate_in_memory_out_for_good() {
+    for (words, is_kept_out) in [
+        ("a:abc b:abcD1 c:abcD1", true),
+        ("a:abc b:abcD1? c:abc", true),
+        ("a:abc b:abcD1! c:abc", true),
+        ("a:abcL b:abcD1? c:abcD1?", false),
+        ("a:abcD b:abc1 c:abc1", false),
+        ("a:abc b:abcD c:abcD", false),
+        ("a:abc b:abc1? c:abcDL1?", false),
+        ("a:abc b:abc1 c:bc1", false),
+    ] {
+        let mut machine = Belonging::new(Rules::default(), Contacts::default());
+        machine.handle(Moment::ZERO, Event::Recovered { is_member: false });
+        machine.handle(Moment::ZERO, with_lists(words).meeting(RunningNode::default()));
+        assert_eq!(machine.stance().is_kept_out, is_kept_out, "{words}");
+
+        machine.handle(Moment::ZERO, Event::Opened { directory: None, stored: None });
+        assert_eq!(machine.stance().is_kept_out, is_kept_out, "{words}, with the next node");
+    }
+}
+
+#[test]
+fn durable_newcomer_names_the_storage_of_an_agent_that_is_not_ready() {
+    let mut scene = with_lists("a:abcD b:abcD c:abc");
+    scene.round.agents.get_mut("c").unwrap().listed = None;
+    assert!(step(scene.newcomer()).contains("learner_only"));
+}
+
+#[test]
 fn only_a_cluster_that_covers_a_candidate_replaces_its_cluster() {
     for (words, is_replaced) in
         [("a:abc2 c:abc3", true), ("a:abc2 c:c3", false), ("a:abc2 c:abcO3", false), ("a:abcL2 c:c3", true)]

@@ -84,6 +84,13 @@ pub fn is_local() -> Result<bool, ConfigError> {
     variables.into_result(true)
 }
 
+/// Whether this variable, or its flag, is a setting of another cluster than that of this machine.
+#[must_use]
+pub fn implies_a_cluster(variable: &str) -> bool {
+    let name = variable.strip_prefix(PREFIX);
+    SETTINGS.iter().any(|setting| Some(setting.variable) == name && setting.implies_a_cluster())
+}
+
 /// The longest ttl of a fleet with this environment. Clusters that stand in for a fleet have it, too.
 pub(crate) fn fleet_ttl_max() -> Result<Duration, ConfigError> {
     let mut variables = Variables::default();

@@ -68,7 +68,7 @@ pub mod values {
     pub use super::security::certified_or_process_name;
     pub use super::{
         builders::process_name,
-        choice::{Choice, choose, is_local},
+        choice::{Choice, choose, implies_a_cluster, is_local},
         duration::parse as parse_duration,
         names::{refuse_misspelt_variables, unread_agent_variables},
         settings::{parse_names, set, setting_names},

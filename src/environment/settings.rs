@@ -63,7 +63,7 @@ pub(super) const SETTINGS: &[Setting] = &[
     row("ALLOW_MEMBER", Some("allow_members"), Text, Cluster),
     row("ALLOW_READER", Some("allow_readers"), Text, Cluster),
     row("CLUSTER_NAME", Some("cluster_name"), Text, Cluster),
-    // The CLI ranks the settings in that file below the variables.
+    // Only the CLI reads that file, and checks its settings.
     row("CONFIG", None, Path, AnyAgent),
     row("CONNECT", None, Text, Client),
     row("DANGER_HOLDERS_GONE", Some("danger_holders_gone"), Switch, Cluster),

@@ -38,7 +38,7 @@ use crate::{
     credentials,
     error::{CliError, print_error},
     input::{file, path, toml_syntax},
-    variables,
+    local_variable, variables,
 };
 
 const CONFIG: &str = "config";
@@ -107,6 +107,7 @@ pub(crate) fn parse(args: Vec<OsString>) -> Result<Cli, CliError> {
         let matches = definition.clone().try_get_matches_from(&args);
         let matches = matches.map_err(|error| explain(&error).unwrap_or_else(|| error.exit()))?;
         variables::refuse_misspelt(&definition, &matches, |_| false)?;
+        local_variable::check(&definition, &matches, None)?;
         return Ok(into_cli(&matches));
     };
     let text = file::read_text(&path, file::CONFIG_BYTES_MAX).map_err(|cause| {
@@ -131,6 +132,7 @@ pub(crate) fn parse(args: Vec<OsString>) -> Result<Cli, CliError> {
         };
         let Some(overridden) = find_overridden(&definition, &command, &matches, &settings) else {
             variables::refuse_misspelt(&definition, &matches, |flag| settings.contains_key(flag))?;
+            local_variable::check(&definition, &matches, Some((&path, &file.keys()?)))?;
             file.warn_about_data_dir(&matches, &settings);
             return Ok(into_cli(&matches));
         };
@@ -280,6 +282,16 @@ impl ConfigFile<'_> {
                 setting.line
             ));
         }
+    }
+
+    /// The flags that the file sets for any command. A switch that is off says nothing.
+    fn keys(&self) -> Result<Vec<String>, CliError> {
+        let table = toml_syntax::parse(self.text).map_err(|(line, message)| self.error(line, message))?;
+        let inner = table.get_ref().values().filter_map(|value| value.get_ref().as_table());
+        let entries = inner.chain([table.get_ref()]).flatten();
+        let set = entries
+            .filter(|(_, value)| !matches!(value.get_ref(), DeValue::Boolean(false) | DeValue::Table(_)));
+        Ok(set.map(|(key, _)| key.get_ref().to_string()).collect())
     }
 
     /// Checks the whole file, and returns the settings of one command.

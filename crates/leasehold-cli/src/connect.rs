@@ -139,7 +139,8 @@ impl Connector {
     }
 }
 
-/// Whether `--local` applies. A ticket and LEASEHOLD_DISCOVER name another cluster, as `--connect` does.
+/// Whether `--local` applies. A ticket and LEASEHOLD_DISCOVER name another cluster, as `--connect` does. The variable
+/// has passed `local_variable::check`.
 fn is_local(args: &ConnectArgs) -> Result<bool, CliError> {
     if !args.local {
         return Ok(false);
@@ -147,11 +148,8 @@ fn is_local(args: &ConnectArgs) -> Result<bool, CliError> {
     let discover = variables::value(DISCOVER).map(|_| ValueSource::EnvVariable);
     let (origin, other) = (credentials::ticket_origin(args), "a ticket").max((discover, DISCOVER));
     match args.origins.of("local").cmp(&origin) {
-        Ordering::Equal => Err(variables::contradiction("--local (LEASEHOLD_LOCAL)", other)),
+        Ordering::Equal => Err(variables::contradiction("--local", other)),
         Ordering::Less => Ok(false),
-        Ordering::Greater if args.origins.of("local") == Some(ValueSource::EnvVariable) => {
-            values::is_local().map_err(CliError::usage)
-        }
         Ordering::Greater => Ok(true),
     }
 }

@@ -49,6 +49,8 @@ LEASEHOLD_DISCOVER, and --local replaces LEASEHOLD_CONNECT. At the same level:
   - a ticket wins over a secret or certificates;
   - --local with addresses, a ticket or --lan is an error;
   - --lan with --connect is an error.
+LEASEHOLD_LOCAL=true is an error beside a setting of a cluster from any source,
+unless the command line has --local, addresses, a ticket or --lan.
 A client uses the addresses of --connect, else those in its ticket, else
 LEASEHOLD_DISCOVER. Without any address or --lan, it fails, and never falls back
 to --local. With --lan, it also uses a ticket's addresses; a ticket that takes

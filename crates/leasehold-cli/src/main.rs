@@ -27,6 +27,7 @@ mod error;
 mod help;
 mod http;
 mod input;
+mod local_variable;
 mod log;
 mod open_files;
 mod outages;

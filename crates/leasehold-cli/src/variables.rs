@@ -35,7 +35,7 @@ pub(crate) fn add_to(definition: clap::Command) -> clap::Command {
     })
 }
 
-fn agent_variable(flag: &str) -> String {
+pub(crate) fn agent_variable(flag: &str) -> String {
     // `run` gives LEASEHOLD_NAME to its command, as the name of the lease.
     let flag = if flag == "name" { "agent-name" } else { flag };
     format!("LEASEHOLD_{}", flag.to_uppercase().replace('-', "_"))

@@ -4,11 +4,7 @@ mod reload;
 
 use std::convert::identity;
 
-use leasehold::{
-    Agent,
-    diagnostics::Diagnostic,
-    environment::{unknown_variables, values},
-};
+use leasehold::{Agent, diagnostics::Diagnostic, environment::unknown_variables};
 use rustix::process::Signal;
 
 use self::reload::Sources;
@@ -43,9 +39,6 @@ pub(super) async fn serve_until(
     explain: fn(leasehold::errors::StartError) -> CliError,
     end: impl AsyncFnOnce(&Agent),
 ) -> Result<(), CliError> {
-    // Only a contradiction counts, because the flags may give the cluster.
-    values::is_local().map_err(CliError::usage)?;
-
     crate::open_files::raise_limit();
     let http = HttpSettings::new(&args)?;
     let (secret, tls) = (credentials::secret(&args.secret)?, credentials::certificates(&args.tls)?);

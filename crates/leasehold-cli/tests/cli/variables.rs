@@ -3,7 +3,7 @@
 use std::fs;
 
 use crate::{
-    harness::{Process, default_secret, free_addresses, json_lines, leasehold},
+    harness::{Output, Process, default_secret, free_addresses, json_lines, leasehold},
     replicas::{first_line, new_secret, output, printed, ready},
     single_agent::SingleAgent,
 };
@@ -89,8 +89,12 @@ fn wrong_variable_is_named() {
         &["LEASEHOLD_LOCAL", "LEASEHOLD_DISCOVER is set"],
     );
     fail("status", &[("LOCAL", "1"), ("CONNECT", &address)], &["LEASEHOLD_CONNECT and LEASEHOLD_LOCAL"]);
-    fail("status", &[("LOCAL", "1"), ("TICKET", "x")], &["--local", "a ticket"]);
-    fail("status", &[("LOCAL", "1"), ("DISCOVER", &address)], &["--local", "LEASEHOLD_DISCOVER"]);
+    fail("status", &[("LOCAL", "1"), ("TICKET", "x")], &["LEASEHOLD_LOCAL", "LEASEHOLD_TICKET is set"]);
+    fail(
+        "status",
+        &[("LOCAL", "1"), ("DISCOVER", &address)],
+        &["LEASEHOLD_LOCAL", "LEASEHOLD_DISCOVER is set"],
+    );
     // `docker run --env-file` keeps quotes.
     fail("status", &[("LAN", "\"false\""), ("CONNECT", &address)], &["LEASEHOLD_LAN can't be", "the quotes"]);
     fail("status", &[("LOCAL", "'0'"), ("CONNECT", &address)], &["LEASEHOLD_LOCAL can't be", "the quotes"]);
@@ -168,4 +172,49 @@ fn variable_of_the_replicas_precedes_local_in_the_file() {
     status.arg(agent.path("config.toml")).env("LEASEHOLD_LOCAL_DIR", agent.path("local"));
     status.env("LEASEHOLD_SECRET", default_secret());
     assert!(printed(status.env("LEASEHOLD_DISCOVER", &agent.address)).contains(&agent.address));
+}
+
+/// Runs a command with `LEASEHOLD_LOCAL=true`, in a folder that has this `config.toml`.
+fn beside_local_variable(agent: &SingleAgent, config: &str, args: &str) -> Output {
+    fs::write(agent.path("config.toml"), config).unwrap();
+    fs::write(agent.path("secret"), default_secret()).unwrap();
+    let mut command = leasehold(&Vec::from_iter(args.split(' ')));
+    command.env("LEASEHOLD_LOCAL", "true").env("LEASEHOLD_LOCAL_DIR", agent.path("local"));
+    output(command.current_dir(agent.path("")))
+}
+
+#[test]
+fn local_variable_is_refused_beside_a_setting_of_a_cluster_from_any_source() {
+    let agent = SingleAgent::start("10s");
+    let connect = format!("connect = [{:?}]", agent.address);
+    for (config, args, named) in [
+        (&*connect, "run job --config config.toml -- true", "`connect` in \"config.toml\""),
+        (&connect, "status --config config.toml", "`connect`"),
+        ("[run]\nlan = true", "run job --config config.toml -- true", "`lan`"),
+        ("ticket-file = 'ticket'", "status --config config.toml", "`ticket-file`"),
+        ("secret-file = 'secret'", "status --config config.toml", "`secret-file`"),
+        ("discover = '127.0.0.1:1'", "status --config config.toml", "`discover`"),
+        ("[agent]\ndiscover = '127.0.0.1:1'", "agent --config config.toml", "`discover`"),
+        ("", "status --secret-file secret", "--secret-file"),
+        ("", "status --cluster-name shop", "--cluster-name"),
+    ] {
+        beside_local_variable(&agent, config, args).assert(2, &["unset LEASEHOLD_LOCAL", named]);
+        assert!(!agent.path("local").exists(), "{args} has started the local cluster");
+    }
+}
+
+#[test]
+fn local_variable_yields_to_a_flag_that_names_the_cluster_and_accepts_other_settings() {
+    let agent = SingleAgent::start("10s");
+    let of_cluster = format!("connect = [{:?}]\nsecret-file = 'secret'", agent.address);
+    for (config, flags, is_local) in [
+        (&*of_cluster, &*format!(" --connect {}", agent.address), false),
+        (&of_cluster, " --local", true),
+        ("lan = false\n[run]\nttl = '5s'", "", true),
+    ] {
+        let output =
+            beside_local_variable(&agent, config, &format!("status --json --config config.toml{flags}"));
+        assert_eq!(output.code, 0, "{output:?}");
+        assert_eq!(json_lines(&output.stdout)[0]["address"] != agent.address, is_local, "{flags}");
+    }
 }

@@ -31,7 +31,11 @@
 //! | a home directory that belongs to them | `~/.local/state/leasehold/MACHINE`; `MACHINE` is the content of `/etc/machine-id`, or else begins with `host-` |
 //! | none | none: the connection fails unless `LEASEHOLD_LOCAL_DIR` or [`Local::directory`] names one |
 //!
-//! On Linux without that file, each host name has its own cluster. A Mac keeps one cluster when its host name changes: the link
+//! On Linux without that file, the directory is named after the host. A new container has a new host name, and looks like another
+//! machine that shares the home directory. So a new host name is refused if the directory of another one exists. Then set
+//! `LEASEHOLD_LOCAL_DIR`: on the same machine to that directory, and on another machine to a new one.
+//!
+//! A Mac keeps one cluster when its host name changes: the link
 //! `machine-UUID` leads to its directory. If releases up to 0.1.4 have left several directories, the connection fails and
 //! names them. In a home on the network, it continues only the directory of its present host name.
 //!

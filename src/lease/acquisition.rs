@@ -11,6 +11,7 @@
 //! | `grant.rs` | returns the lease, after one renewal unless the grant came quickly; argues why the lease is valid (rule L1) |
 //! | `slot.rs` | only for a scheduled job: waits for a leader whose clock is behind, and ends with the slot |
 //! | `cancellation.rs` | after a failure, cancels the lease id before the caller gets the error |
+//! | `quorum_answers.rs` | after a timeout, tells for all waits together whether the cluster works |
 //! | `earlier_leases.rs` | only after the start of an only voter: delays a refusal, and asks again |
 //!
 //! The layers below repeat a request with the same lease id, which is harmless (rule L7). But an id that has ended is never granted
@@ -25,6 +26,7 @@ mod earlier_leases;
 mod grant;
 mod options;
 mod outcome;
+pub(super) mod quorum_answers;
 mod request;
 mod slot;
 mod waiting;

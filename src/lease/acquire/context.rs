@@ -8,6 +8,7 @@ use std::{
 use crate::{
     expiry::holder::HolderExpiry,
     lease::{
+        acquisition::quorum_answers::QuorumAnswers,
         cancel_on_drop::QueuedCancels,
         command_queue::CommandQueue,
         grant_polls::GrantPolls,
@@ -27,6 +28,7 @@ pub(crate) struct LeaseContext {
     pub(in crate::lease) queue: Arc<CommandQueue>,
     pub(in crate::lease) queued_cancels: QueuedCancels,
     pub(in crate::lease) grant_polls: GrantPolls,
+    pub(in crate::lease) quorum_answers: QuorumAnswers,
     pub(in crate::lease) loops: Loops,
     /// Only for an agent or client of a test cluster.
     pub(in crate::lease) watchdogs: OnceLock<Arc<Watchdogs>>,
@@ -41,6 +43,7 @@ impl LeaseContext {
             queue,
             queued_cancels: QueuedCancels::default(),
             grant_polls: GrantPolls::default(),
+            quorum_answers: QuorumAnswers::default(),
             loops: Loops::default(),
             watchdogs: OnceLock::new(),
         })

@@ -6,8 +6,8 @@
 //! [`AcquireError::Unknown`], which promises nothing.
 //!
 //! A wait that times out is the exception. Thousands can end together, or the disks can be slow, so no time is enough for the
-//! confirmation. If the cluster answers a last renewal of the waiter, the caller gets [`AcquireError::TimedOut`] without it. Nobody
-//! uses or renews that lease id again, so it is gone within the ttl.
+//! confirmation. If a quorum has answered this process since the deadline (`quorum_answers.rs`), the caller gets
+//! [`AcquireError::TimedOut`] without it. Nobody uses or renews that lease id again, so it is gone within the ttl.
 
 use std::{convert::Infallible, future::pending, pin::pin, time::Duration};
 
@@ -19,7 +19,6 @@ use crate::{
     lease::{
         cancel_on_drop::{CancelOnDrop, cancel_timeout},
         renewer::WaiterHandle,
-        time_limit::FURTHER_TIME,
     },
     rpc::{Cause, RequestError},
     runtime::{self, Either},
@@ -58,17 +57,19 @@ impl Acquisition {
             return self.give_up(cancel, reason).await;
         }
 
-        // A renewal waits neither for a disk nor behind other cancellations, so its answer shows that the cluster works. The call
-        // still waits a moment for the confirmation, because its process may end next.
-        let id = cancel.id;
-        let mut renewal = pin!(maybe_done(self.context.queue.renew(id, FURTHER_TIME)));
-        let beside = renewal.as_mut().then(|()| pending::<Infallible>());
+        // The call still waits a moment for the confirmation, because its process may end next.
+        let (id, sent) = (cancel.id, self.now());
+        let deadline = self.limit.wait.map_or(sent, |wait| sent.min(self.started_at + wait));
+        let mut answer = pin!(maybe_done(self.context.ask_quorum(deadline, id)));
+        let beside = answer.as_mut().then(|()| pending::<Infallible>());
         let Either::First(failure) = runtime::select2(cancel.run(self.cancel_time()), beside).await;
-        if failure.is_some() {
-            renewal.as_mut().await;
+        if failure.is_none() {
+            self.context.note_quorum_answer(sent);
+            return reason;
         }
 
-        if let Some(Ok(_)) = renewal.take_output() {
+        answer.await;
+        if self.context.has_quorum_answer_since(deadline) {
             self.open_cancels.remove(id);
             return reason;
         }

@@ -2,7 +2,10 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use futures_util::{FutureExt as _, future::join_all};
+use futures_util::{
+    FutureExt as _,
+    future::{join, join_all},
+};
 use tokio::sync::mpsc;
 
 use super::*;
@@ -11,7 +14,7 @@ use crate::{
     config::Timing,
     error::AcquireError,
     lease::{Renewer, UsualAnswers},
-    rpc::{Cause, RenewRejection, Response},
+    rpc::{Cause, QueueStatus, RenewRejection, Response},
     runtime::{Host, Stopwatch, Tasks, clock::Clock},
     state_machine::{Acquire, Outcome},
     types::{AgentName, NodeId, Token, limits::ACQUIRES_IN_FLIGHT_MAX},
@@ -378,4 +381,59 @@ async fn acquires_without_a_limit_outlast_an_agent_that_is_too_busy_for_their_in
     runtime::sleep(BATCH_TIME_MAX).await;
     harness.only("ab").await.grant();
     assert!(join_all(acquires).await.iter().all(Result::is_ok));
+}
+
+/// Waits that time out together. The cluster answers the requests that `is_answered` chooses. Returns the errors, and the number of
+/// renewed lease ids.
+async fn time_out_together(mut is_answered: impl FnMut(&Request) -> bool) -> (Vec<AcquireError>, usize) {
+    const WAITS: usize = 20;
+    let mut harness = Harness::new(ACQUIRES_IN_FLIGHT_MAX);
+    let waits = Vec::from_iter((0..WAITS).map(|_| harness.begin('a', Some(SECOND))));
+    let queued = Response::Batch(vec![Ok(Outcome::Queued { position: 1 }); WAITS]);
+    harness.only(&"a".repeat(WAITS)).await.respond(queued);
+
+    let cluster = async {
+        let polls = harness.sent().await;
+        runtime::sleep(SECOND).await;
+        let waiting = Response::QueueStatus(QueueStatus::Waiting { position: 1 });
+        polls.into_iter().for_each(|poll| poll.respond(waiting.clone()));
+
+        let mut renewed = 0;
+        for asked in harness.sent().await {
+            let response = match &asked.request {
+                Request::Renew { leases } => {
+                    renewed += leases.len();
+                    Response::Renewed(vec![RenewResult::Extended; leases.len()])
+                }
+                _ => Response::Outcome(Outcome::CancelledInAdvance),
+            };
+            let failure = Response::Failed(RequestError::Unknown("no answer".into()));
+            let is_answered = is_answered(&asked.request);
+            asked.respond(if is_answered { response } else { failure });
+        }
+        renewed
+    };
+    let (results, renewed) = join(join_all(waits), cluster).await;
+    (results.into_iter().map(Result::unwrap_err).collect(), renewed)
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_answer_since_their_deadline_lets_all_waits_time_out() {
+    let is_timeout = |error: &AcquireError| matches!(error, AcquireError::TimedOut { .. });
+
+    let (errors, renewed) = time_out_together(|request| matches!(request, Request::Renew { .. })).await;
+    assert!(errors.iter().all(is_timeout), "{errors:?}");
+    assert_eq!(renewed, 1);
+
+    let mut cancels = 0;
+    let first_cancel = |request: &Request| {
+        let is_cancel = matches!(request, Request::Cancel { .. });
+        cancels += usize::from(is_cancel);
+        is_cancel && cancels == 1
+    };
+    let (errors, _) = time_out_together(first_cancel).await;
+    assert!(errors.iter().all(is_timeout), "{errors:?}");
+
+    let (errors, _) = time_out_together(|_| false).await;
+    assert!(errors.iter().all(AcquireError::has_unknown_effect), "{errors:?}");
 }

@@ -52,11 +52,11 @@ use crate::{
     admission::{Class, ConcurrencyLimit, ReservedCapacity},
     config::Timing,
     expiry::holder::LossReason,
-    lease::{Answer, AnswerTimes, Renewer, Requester, UsualAnswers, try_ask_once},
+    lease::{Answer, AnswerTimes, Renewer, Requester, UsualAnswers, try_ask_over},
     rpc::{Call, Request, RequestError, Response},
     runtime::{self, BoxFuture, Either, Tasks, clock::Clock, watch},
     state_machine::Outcome,
-    transport::{CallError, Security},
+    transport::{CallError, ConnectionClass, Security},
     types::{AgentName, ClusterId, NodeId, Role},
 };
 
@@ -158,10 +158,11 @@ impl FailoverClient {
         &self,
         connection: &ClusterConnection,
         address: &str,
+        class: ConnectionClass,
         request: &Request,
         timeout: Duration,
     ) -> Result<Response, CallError> {
-        let result = try_ask_once(connection.transport.as_ref(), address, request, timeout).await;
+        let result = try_ask_over(connection.transport.as_ref(), address, class, request, timeout).await;
         if result.as_ref().is_err_and(is_from_other_cluster) {
             self.found_other_cluster.notify_one();
         }

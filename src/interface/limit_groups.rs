@@ -21,10 +21,11 @@ pub mod members {
     };
 }
 
-/// What an agent remembers for watches and for the history.
+/// The number of watches, and what an agent remembers for them and for the history.
 pub mod events {
     pub use crate::types::limits::{
-        HISTORY_BYTES_MAX, HISTORY_EVENTS_PER_NAME, WATCH_BACKLOG_BYTES, WATCH_BACKLOG_MAX, WATCH_LEASES_MAX,
+        CLIENT_WATCHES_MAX, HISTORY_BYTES_MAX, HISTORY_EVENTS_PER_NAME, WATCH_BACKLOG_BYTES,
+        WATCH_BACKLOG_MAX, WATCH_LEASES_MAX,
     };
 }
 

@@ -346,7 +346,8 @@ impl ClusterHandle {
     /// An agent reports what its own replica applies, without network traffic. A client asks one of the agents.
     ///
     /// # Errors
-    /// [`ReadError`] if no agent answered within 10 s, or this client may not read the name.
+    /// [`ReadError`] if no agent answered within 10 s, or this client may not read the name, or has
+    /// [too many watches](crate::limits::events::CLIENT_WATCHES_MAX).
     pub async fn watch(&self, name: &str) -> Result<Watch, ReadError> {
         self.watch_filtered(Filter::Name(Name::new(name)?)).await
     }
@@ -361,10 +362,9 @@ impl ClusterHandle {
     }
 
     async fn watch_filtered(&self, filter: Filter) -> Result<Watch, ReadError> {
-        let index = self.requester().applied_index(READ_TIMEOUT).await?;
-        let watch = Watch::new(self.requester().clone(), filter.clone(), index);
+        let watch = self.context.start_watch(filter.clone(), READ_TIMEOUT).await?;
         // A watch repeats a request that fails. So the caller learns of a missing permission only from this one.
-        match self.read(Call::watch(filter, Some(index), 0)).await {
+        match self.read(Call::watch(filter, watch.start_index(), 0)).await {
             Err(error @ (RequestError::Refused(_) | RequestError::Stopped(_))) => Err(error.into()),
             _ => Ok(watch),
         }

@@ -92,7 +92,7 @@ pub(crate) use self::{
     job::EarlyRequest,
     renewer::Renewer,
     requester::{Answer, Requester},
-    single_call::{call_once, repeat_init, slow_link_allowance, try_ask_once, try_call_once},
+    single_call::{call_once, repeat_init, slow_link_allowance, try_ask_once, try_ask_over, try_call_once},
     state::{LeaseState, Watchdogs, check_watchdog_ttl, watchdog_timer},
     will_executor::WillExecutor,
 };

@@ -74,6 +74,17 @@ pub(crate) async fn try_ask_once(
     request: &Request,
     timeout: Duration,
 ) -> Result<Response, CallError> {
+    try_ask_over(transport, address, ConnectionClass::Request, request, timeout).await
+}
+
+/// The same over the connection of this class.
+pub(crate) async fn try_ask_over(
+    transport: &dyn Transport,
+    address: &str,
+    class: ConnectionClass,
+    request: &Request,
+    timeout: Duration,
+) -> Result<Response, CallError> {
     let peer = Peer { address: address.to_owned(), node: None };
     // The agent gets a little less time. Its own failure, such as "no leader, no effect", says more than a missing
     // response.
@@ -85,7 +96,7 @@ pub(crate) async fn try_ask_once(
         Bytes::from(codec::encode_for(version.max(needed), &timed))
     };
     let payload = Payload::new(&encode_for);
-    let call = transport.call_versioned(&peer, ConnectionClass::Request, REQUEST, payload, timeout);
+    let call = transport.call_versioned(&peer, class, REQUEST, payload, timeout);
     let failure = match call.await {
         Ok(payload) => match codec::decode(&payload) {
             // The asked agent has stopped, not this one. It may have forwarded the request before.

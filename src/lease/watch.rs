@@ -15,12 +15,14 @@ use std::{
 };
 
 use futures_util::Stream;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::requester::Requester;
+use super::{LeaseContext, requester::Requester};
 use crate::{
+    error::ReadError,
     rpc::{Call, Change, ChangeKind, Filter, RequestError, Response},
     runtime::{self, BoxFuture, lock},
-    types::{NodeId, floor_ms},
+    types::{NodeId, floor_ms, limits::CLIENT_WATCHES_MAX},
 };
 
 /// How long an agent waits for a change before it answers that there is none.
@@ -36,6 +38,8 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// watch asks one agent, and continues at the next if that one doesn't answer, or is cut off from the majority. Both
 /// may be behind the leader, and log a warning while they reach no majority. If a watch has missed changes, it reports that ([`ChangeKind::CurrentLeases`](crate::events::ChangeKind::CurrentLeases) with
 /// `lagged`).
+///
+/// A program can have [`CLIENT_WATCHES_MAX`](crate::limits::events::CLIENT_WATCHES_MAX) watches on one client.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> leasehold::Result<()> {
@@ -60,6 +64,36 @@ pub struct Watch {
     cursor: Cursor,
     /// The request of [`Stream::poll_next`], on a copy of the cursor. The mutex only makes the watch `Sync`.
     request: Mutex<Option<BoxFuture<'static, Cursor>>>,
+    /// Only a program's watch on a client counts against the limit.
+    _permit: Option<OwnedSemaphorePermit>,
+}
+
+/// Counts the watches that a program has started. A connection has places for a limited number, and more would report late.
+pub(super) struct WatchLimit(Arc<Semaphore>);
+
+impl Default for WatchLimit {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(CLIENT_WATCHES_MAX)))
+    }
+}
+
+impl LeaseContext {
+    /// A watch for the program, which reports the changes from now on. Cancel-safe.
+    pub(super) async fn start_watch(&self, filter: Filter, within: Duration) -> Result<Watch, ReadError> {
+        let mut permit = None;
+        if self.requester.is_remote() {
+            let too_many = |_| ReadError::Refused {
+                detail: format!(
+                    "this client has {CLIENT_WATCHES_MAX} watches, which is the limit; watch a prefix that the names \
+                     have in common, or close a watch"
+                ),
+            };
+            permit = Some(self.watch_limit.0.clone().try_acquire_owned().map_err(too_many)?);
+        }
+
+        let index = self.requester.applied_index(within).await?;
+        Ok(Watch { _permit: permit, ..Watch::new(self.requester.clone(), filter, index) })
+    }
 }
 
 /// How far a watch has come.
@@ -91,7 +125,12 @@ impl Watch {
             is_refused: false,
             is_stale: false,
         };
-        Self { cursor, request: Mutex::default() }
+        Self { cursor, request: Mutex::default(), _permit: None }
+    }
+
+    /// The index after which a new watch reports changes. `None` if it reports the current leases first.
+    pub(crate) fn start_index(&self) -> Option<u64> {
+        self.cursor.after
     }
 
     fn starting_after(mut self, after: Option<u64>) -> Self {
@@ -136,7 +175,7 @@ impl Stream for Watch {
     type Item = Change;
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Change>> {
-        let Self { cursor, request } = self.get_mut();
+        let Self { cursor, request, .. } = self.get_mut();
         if cursor.ready.is_empty() {
             let mut request = lock(request);
             let filled = request.get_or_insert_with(|| {
@@ -210,11 +249,6 @@ impl Cursor {
 
 #[cfg(feature = "http")]
 impl Watch {
-    /// The index after which a new watch reports changes. `None` if it reports the current leases first.
-    pub(crate) fn start_index(&self) -> Option<u64> {
-        self.cursor.after
-    }
-
     /// The index of the next change, if it has been received already. All changes of one log entry are received together.
     pub(crate) fn next_index(&self) -> Option<u64> {
         self.cursor.ready.front().map(|change| change.index)

@@ -158,6 +158,9 @@ impl ConnectionClass {
     /// An agent without spare connections treats such a client like any other.
     const OF_SHORT_LIVED_CLIENT: Self = Self::Bulk;
 
+    /// The class of a client's second connection, which it opens only for many watches. No client sends Raft messages.
+    pub(crate) const OF_FURTHER_WATCHES: Self = Self::Control;
+
     const fn number(self) -> u8 {
         match self {
             Self::Control => 0,

@@ -33,7 +33,10 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures_util::{FutureExt as _, future::join_all};
+use futures_util::{
+    FutureExt as _,
+    future::{join, join_all},
+};
 use tokio_util::{
     sync::{CancellationToken, DropGuard},
     task::TaskTracker,
@@ -321,7 +324,10 @@ impl Transport for TcpTransport {
     }
 
     async fn reconnect(&self, address: &str, within: Duration) -> Result<bool, NotSentReason> {
-        self.shared.connection(address, ConnectionClass::Request).replace(&self.shared, within).await
+        let replace =
+            async |class| self.shared.connection(address, class).replace(&self.shared, within).await;
+        let both = join(replace(ConnectionClass::Request), replace(ConnectionClass::OF_FURTHER_WATCHES));
+        both.await.0
     }
 
     async fn resolve(&self, address: &str) -> io::Result<Vec<String>> {

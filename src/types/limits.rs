@@ -112,6 +112,9 @@ pub(crate) const APPENDS_IN_FLIGHT_MAX: usize = 8;
 
 /// The maximum number of requests in flight on a connection.
 pub const REQUESTS_IN_FLIGHT_MAX: usize = 1_024;
+/// The maximum number of watches that a program has open on one client. One watch can have all names with a prefix. An agent has no
+/// such limit.
+pub const CLIENT_WATCHES_MAX: usize = 928;
 /// A request counts once for each of these units that it has, in bytes. So [`REQUESTS_IN_FLIGHT_MAX`] limits
 /// the bytes in flight as well.
 pub(crate) const IN_FLIGHT_UNIT_BYTES: usize = 32 * 1024;

@@ -215,7 +215,7 @@ impl FailoverClient {
         left: Duration,
         hedge_delay: Duration,
     ) -> Result<Response, RequestError> {
-        let (_place, left) = self.capacity.enter(request, left).await?;
+        let (place, left) = self.capacity.enter(request, left).await?;
         let timeout = match request.wait_time() {
             Some(wait_time) => left.min(wait_time + HEDGE_DELAY_MAX.max(2 * self.usual_answers().other)),
             None => left.min(ANSWER_TIME_MAX),
@@ -223,7 +223,8 @@ impl FailoverClient {
 
         let mut is_unreachable = false;
         let response = async {
-            let response = self.ask_over(connection, &target.address, request, timeout).await;
+            let response =
+                self.ask_over(connection, &target.address, place.connection, request, timeout).await;
             is_unreachable =
                 matches!(&response, Err(CallError::NotSent { reason, .. }) if reason.is_unreachable());
             response.map_err(|error| RequestError::from(&error))?.into_result()

@@ -34,7 +34,9 @@ impl FailoverClient {
         call: &Call<R>,
         timeout: Duration,
     ) -> Result<R, RequestError> {
-        let response = self.ask_over(&self.connection(), address, call.request(), timeout).await;
+        let response = self
+            .ask_over(&self.connection(), address, ConnectionClass::Request, call.request(), timeout)
+            .await;
         call.reply(response.map_err(|error| RequestError::from(&error))?)
     }
 

@@ -24,7 +24,7 @@ use crate::{
     types::{Name, limits::REQUESTS_IN_FLIGHT_MAX},
 };
 
-/// How many leases have a watch of their own. Most places of a connection are for waiters (`grant_polls.rs`).
+/// How many leases have a watch of their own. Most places for watches are the program's.
 const OWN_WATCHES_MAX: usize = REQUESTS_IN_FLIGHT_MAX / 16;
 
 /// The watches of the leases of one agent or client.

@@ -2,7 +2,14 @@
 
 use std::time::Duration;
 
-use leasehold::{errors::AcquireError, http::HttpApi, limits::REQUESTS_IN_FLIGHT_MAX};
+use futures_util::future::{join_all, try_join_all};
+use leasehold::{
+    ClusterHandle,
+    errors::AcquireError,
+    events::Watch,
+    http::HttpApi,
+    limits::{REQUESTS_IN_FLIGHT_MAX, events::CLIENT_WATCHES_MAX},
+};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
@@ -93,5 +100,29 @@ async fn client_with_more_waiters_than_places_learns_of_the_last_ones_grant() {
     rare.release().await.unwrap();
     with_timeout("its grant", last).await.unwrap().unwrap();
     assert_eq!(waiters("popular"), WAITERS);
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn client_refuses_the_watch_that_is_too_many_and_serves_all_others() {
+    let cluster = start_test_cluster(1).await;
+    let (agent, client) = (cluster.agent(0).unwrap(), cluster.client("gateway").await.unwrap());
+    let watch = async |handle: &ClusterHandle, number| handle.watch(&format!("doc/{number}")).await;
+    let mut watches =
+        try_join_all((0..CLIENT_WATCHES_MAX).map(|number| watch(&client, number))).await.unwrap();
+
+    let refusal = client.watch_prefix("other/").await.unwrap_err();
+    assert!(!refusal.is_retryable() && refusal.to_string().contains("watch a prefix"), "{refusal}");
+    assert!(with_timeout("an observer", client.election("leader").unwrap().observe().next()).await.is_some());
+    try_join_all((0..=CLIENT_WATCHES_MAX).map(|number| watch(&agent, number))).await.unwrap();
+
+    let changes = join_all(watches.iter_mut().map(Watch::next));
+    let (changes, lease) = tokio::join!(with_timeout("all changes", changes), async {
+        client.lease_all((0..CLIENT_WATCHES_MAX).map(|number| format!("doc/{number}"))).acquire().await
+    });
+    assert!(lease.is_ok() && changes.iter().all(Option::is_some));
+
+    watches.pop();
+    assert!(client.watch_prefix("other/").await.is_ok());
     cluster.shutdown().await;
 }

@@ -34,6 +34,7 @@ use tokio::sync::Notify;
 use super::{
     disk_monitor::{DiskDelay, DiskMonitor},
     settings::Compaction,
+    snapshot_conflict::first_conflict,
     types::{Entry, LogId, Member, Types, Vote},
 };
 use crate::{
@@ -260,6 +261,18 @@ impl Log {
     pub(super) fn last_id(&self) -> Option<LogId> {
         let cache = self.read();
         cache.end_index().checked_sub(1).and_then(|index| cache.id_at(index)).or(cache.purged)
+    }
+
+    /// Removes the entries that contradict the snapshot with this last entry. Only before openraft has the log.
+    pub(super) async fn cut_conflict_with(&mut self, snapshot: LogId) -> io::Result<()> {
+        let conflict = first_conflict(snapshot, self.last_id(), |index| self.read().id_at(index));
+        let Some(index) = conflict else { return Ok(()) };
+
+        let kept = {
+            let cache = self.read();
+            index.checked_sub(1).and_then(|index| cache.id_at(index)).or(cache.purged)
+        };
+        self.truncate_after(kept).await
     }
 
     /// Waits until the log has grown by many bytes or commands since the last call returned.

@@ -31,7 +31,8 @@ mod settings;
 mod shared_elections;
 #[cfg(feature = "chaos")]
 mod simulated;
-pub(crate) mod state_machine_adapter;
+pub(crate) mod snapshot_conflict;
+mod state_machine_adapter;
 #[cfg(any(test, feature = "test-support"))]
 mod tests;
 mod timer;
@@ -149,11 +150,14 @@ impl Consensus {
     ) -> io::Result<(Self, bool)> {
         let config = settings::openraft_config(timing, compaction).map_err(io::Error::other)?;
         let snapshot = recovered.snapshot.take();
-        let log = Log::new(journal.clone(), recovered, compaction)?.with_background(tasks.clone());
+        let mut log = Log::new(journal.clone(), recovered, compaction)?.with_background(tasks.clone());
         let has_log = log.has_entries();
         let has_started = Arc::new(AtomicBool::new(false));
         let state_machine =
             StateMachineAdapter::restore(journal, replica.clone(), snapshot, has_started.clone()).await?;
+        if let Some(snapshot) = state_machine.applied() {
+            log.cut_conflict_with(snapshot).await?;
+        }
         let (addresses, elections) = (AddressBook::default(), SharedElections::new(node, *timing));
         let pacers = PacerFactory {
             elections: elections.clone(),

@@ -5,6 +5,7 @@ use std::sync::Mutex;
 use bytes::{Bytes, BytesMut};
 use openraft::raft;
 use serde::Serialize;
+use tokio::sync::RwLock;
 
 use super::{
     Consensus,
@@ -12,7 +13,8 @@ use super::{
         APPEND, AppendRequest, AppendResponse, PRE_VOTE, PROBE, SNAPSHOT, SnapshotChunk, SnapshotProgress,
         TRANSFER, TransferRequest, TransferResponse, VOTE, VoteRequest, VoteResponse,
     },
-    types::{Snapshot, SnapshotMeta, Vote, read_state},
+    snapshot_conflict::first_conflict,
+    types::{LogId, Snapshot, SnapshotMeta, Vote, read_state},
 };
 use crate::{codec, runtime::lock, transport::Method, types::NodeId};
 
@@ -21,6 +23,8 @@ pub(crate) struct Receiver {
     consensus: Consensus,
     /// The snapshot that is being received. A new one replaces it.
     partial_snapshot: Mutex<Option<PartialSnapshot>>,
+    /// Each append has it for reading, and the cut of a conflict for writing.
+    appends: RwLock<()>,
 }
 
 struct PartialSnapshot {
@@ -43,7 +47,7 @@ pub(crate) enum ReceiveError {
 
 impl Receiver {
     pub(super) fn new(consensus: Consensus) -> Self {
-        Self { consensus, partial_snapshot: Mutex::new(None) }
+        Self { consensus, partial_snapshot: Mutex::new(None), appends: RwLock::new(()) }
     }
 
     /// The connection over which this member sends Raft messages has closed.
@@ -64,7 +68,10 @@ impl Receiver {
     async fn answer(&self, method: Method, payload: &[u8]) -> Result<Option<Bytes>, ReceiveError> {
         let consensus = &self.consensus;
         let response = match method {
-            APPEND => self.encode(consensus.answer_append(codec::decode(payload)?).await),
+            APPEND => {
+                let _no_cut = self.appends.read().await;
+                self.encode(consensus.answer_append(codec::decode(payload)?).await)
+            }
             VOTE => self.encode(consensus.answer_vote(codec::decode(payload)?).await),
             PRE_VOTE => self.encode(consensus.answer_pre_vote(codec::decode(payload)?).await),
             TRANSFER => self.encode(consensus.answer_transfer(codec::decode(payload)?).await),
@@ -107,7 +114,28 @@ impl Receiver {
             }
             snapshot
         };
+        if let Some(last) = meta.last_log_id {
+            self.cut_conflict(vote, last).await;
+        }
         Ok(self.consensus.answer_snapshot(vote, Snapshot { meta, snapshot: data.freeze() }).await)
+    }
+
+    /// Makes openraft remove the entries that contradict the snapshot of this leader. It does that when a heartbeat names another
+    /// entry than it has at that index.
+    async fn cut_conflict(&self, vote: Vote, snapshot: LogId) -> Option<()> {
+        let raft = &self.consensus.raft;
+        let find = || {
+            read_state(raft, move |state| {
+                first_conflict(snapshot, state.log_ids.last().copied(), |index| state.log_ids.get(index))
+            })
+        };
+        find().await??;
+
+        // The leader may not have the named entry either. So none of its own may arrive between the look and the cut.
+        let _no_appends = self.appends.write().await;
+        let other = LogId::new(*snapshot.committed_leader_id(), find().await??);
+        let heartbeat = AppendRequest { prev_log_id: Some(other), ..AppendRequest::heartbeat(vote) };
+        raft.append_entries(heartbeat.into()).await.ok().map(drop)
     }
 }
 

@@ -133,6 +133,11 @@ impl StateMachineAdapter {
         Ok(new)
     }
 
+    /// The last entry that the table has.
+    pub(super) fn applied(&self) -> Option<LogId> {
+        self.applied
+    }
+
     fn replace_table(&mut self, meta: &SnapshotMeta, table: LeaseTable) {
         let index = meta.last_log_id.map_or(0, |id| id.index);
         let term = meta.last_log_id.map_or(0, |id| id.committed_leader_id().term);

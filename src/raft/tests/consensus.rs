@@ -20,9 +20,10 @@ use openraft::{
 };
 use tokio::sync::Notify;
 
+use super::single_node::{start_node, start_node_with, within_10_s};
 use crate::{
     codec::{self, FORMAT_VERSION},
-    config::{Quotas, Timing},
+    config::Timing,
     raft::{
         Compaction, ConfigChange, Consensus, ConsensusError, Member, Replica,
         log::Log,
@@ -31,10 +32,9 @@ use crate::{
         state_machine_adapter::StateMachineAdapter,
         types::{self, LogId, Types, Vote},
     },
-    runtime::{self, Either, Tasks, watch},
+    runtime::{self, Either},
     state_machine::{Command, Entry, Outcome},
     storage::{DataDir, DiskJournal, Journal, MemoryJournal, RecoveredState, WriteCallback, WriteSnapshot},
-    transport::{InProcessNetwork, LocalIdentity, Role, Transport},
     types::{AgentName, Name, NodeId, Token, limits::PROPOSALS_IN_FLIGHT_MAX},
 };
 
@@ -163,11 +163,6 @@ fn settings_keep_their_safe_values() {
     }
 }
 
-/// Starts a node without peers.
-async fn start_node(journal: Arc<dyn Journal>, recovered: RecoveredState) -> (Consensus, Arc<Replica>) {
-    start_node_with(journal, recovered, Compaction::default(), Timing::fast_lan()).await
-}
-
 /// Starts a leader that doesn't elect itself again when it is deposed, although it is the only voter. Returns its term.
 async fn start_leader_without_elections(journal: Arc<dyn Journal>) -> (Consensus, u64) {
     let hour = Duration::from_secs(3_600);
@@ -176,39 +171,6 @@ async fn start_leader_without_elections(journal: Arc<dyn Journal>) -> (Consensus
         start_node_with(journal, RecoveredState::default(), Compaction::default(), timing).await;
     let term = form_cluster(&consensus).await;
     (consensus, term)
-}
-
-async fn start_node_with(
-    journal: Arc<dyn Journal>,
-    recovered: RecoveredState,
-    compaction: Compaction,
-    timing: Timing,
-) -> (Consensus, Arc<Replica>) {
-    let identity = LocalIdentity {
-        cluster_name: None,
-        cluster: None,
-        node: Some(NodeId::from_bits(1)),
-        role: Role::Member,
-        agent: AgentName::new("a").unwrap(),
-        version: FORMAT_VERSION,
-    };
-    let network = InProcessNetwork::new(1);
-    let transport: Arc<dyn Transport> = Arc::new(network.bind("a:1", watch::channel(identity).1).unwrap());
-    let replica = Replica::new();
-    let limits = (compaction, Quotas::default());
-    let built = Consensus::build(
-        NodeId::from_bits(1),
-        &timing,
-        limits,
-        transport,
-        (journal, recovered),
-        replica.clone(),
-        Tasks::new(),
-    )
-    .await;
-    let (consensus, _) = built.unwrap();
-    consensus.run();
-    (consensus, replica)
 }
 
 async fn wait_until_leader(consensus: &Consensus) -> u64 {
@@ -227,10 +189,6 @@ async fn form_cluster(consensus: &Consensus) -> u64 {
     let member = Member { agent: "a".to_owned(), addr: "a:1".to_owned(), ..Member::default() };
     assert!(consensus.initialize(BTreeMap::from([(NodeId::from_bits(1), member)])).await.unwrap());
     wait_until_leader(consensus).await
-}
-
-async fn within_10_s<T>(future: impl Future<Output = T>) -> T {
-    runtime::timeout(Duration::from_secs(10), future).await.expect("this took longer than 10 s")
 }
 
 fn bootstrap(tokens_above: u64) -> Entry {

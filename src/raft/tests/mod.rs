@@ -14,3 +14,7 @@ mod network;
 mod pipeline;
 #[cfg(test)]
 mod runtime_adapter;
+#[cfg(test)]
+mod single_node;
+#[cfg(test)]
+mod snapshot_conflicts;

@@ -101,7 +101,7 @@ pub(super) const SETTINGS: &[Setting] = &[
     row("TTL_MAX", Some("ttl_max"), Text, AnyAgent),
     row("VOTERS_MAX", Some("voters_max"), Text, Cluster),
     row("VOTERS_MIN", Some("voters_min"), Text, Cluster),
-    // A worker process of release 0.2.0 compares its text, and not its absolute path, with that of its host's agent.
+    // A worker process of release 0.3.0 compares its text, and not its absolute path, with that of its host's agent.
     row("WILL_DIR", None, Text, AnyAgent),
     row("ZONE", Some("zone"), Text, Cluster),
 ];

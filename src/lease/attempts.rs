@@ -17,10 +17,9 @@ use std::{future::poll_fn, pin::pin, task::Poll, time::Duration};
 
 use super::requester::Answer;
 use crate::{
-    rpc::{Cause, Detail, Request, RequestError, Response},
+    rpc::{Cause, Detail, RequestError, Response},
     runtime::{self, BoxFuture, Either},
-    state_machine::Acquire,
-    types::{Deadline, Diagnostic, Moment, backoff, floor_ms, round_to_ms, text, user},
+    types::{Deadline, Diagnostic, Moment, backoff, round_to_ms, text, user},
 };
 
 /// The pause before the next attempt: a random time between these two, so that callers don't retry at the same time.
@@ -76,16 +75,6 @@ impl<'a> Attempts<'a> {
         let remaining = self.deadline.remaining(now);
         self.repeated |= self.deadline.clock_went_back();
         remaining
-    }
-
-    /// The request for the next attempt, if it differs from the first: the acquire of a tick has become later since.
-    pub(crate) fn updated(&self, request: &Request) -> Option<Box<Request>> {
-        let Request::Acquire(acquire) = request else { return None };
-        let elapsed_ms = floor_ms(self.timeout.saturating_sub(self.deadline.last_remaining()));
-        (acquire.has_tick() && elapsed_ms > 0).then(|| {
-            let late_ms = acquire.late_ms.saturating_add(elapsed_ms);
-            Box::new(Request::Acquire(Acquire { late_ms, ..acquire.clone() }))
-        })
     }
 
     /// The pause before the next attempt, after every agent was tried this many times. Each round doubles it.

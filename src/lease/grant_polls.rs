@@ -52,7 +52,7 @@ impl LeaseContext {
     }
 
     /// Waits until the task finds that a waiter holds or has ended. `None` after most of the time `longest`: then the waiter asks
-    /// by itself, for its position, and because the agent may be too old for the task's request. Cancel-safe.
+    /// by itself, for its position. Cancel-safe.
     pub(super) async fn wait_for_decision(
         self: &Arc<Self>,
         id: LeaseId,

@@ -13,7 +13,7 @@ use crate::{
     types::{ClusterId, NodeId, Token},
 };
 
-/// [`Request::Meet`](super::Request::Meet) with a [`Standing`] in its answer. The question has the caller's address and cluster.
+/// Asks an agent for its [`Introduction`] and its [`Standing`]. The question has the caller's address and cluster.
 pub(crate) const MEET: Method = Method(25);
 /// Asks a member whether it knows a later state of the caller's data directory. The question has the caller's [`StartId`] and that
 /// state. The answer is the evidence, or the reason why there is none.
@@ -26,7 +26,7 @@ pub(crate) struct Introduction {
     /// Its entry in a membership.
     pub(crate) member: Member,
     pub(crate) timing: Timing,
-    /// The addresses that it discovers agents with, and an entry for its cluster name if it has one. Empty from a founder of release 0.2.0.
+    /// The addresses that it discovers agents with, and an entry for its cluster name if it has one.
     pub(crate) discover: Vec<String>,
     /// The number of agents with which it forms a cluster by itself.
     pub(crate) expect: Option<u64>,
@@ -38,13 +38,13 @@ pub(crate) struct Introduction {
     /// The IPv6 addresses in its list that belong to its own machine, beside IPv4 addresses (`transport/dual_stack.rs`).
     #[serde(with = "Since::<6>")]
     pub(crate) secondary_hosts: Vec<String>,
-    /// Only release 0.2.0 sets and reads this.
+    /// Only a part of the format.
     #[serde(with = "Since::<6>")]
     pub(crate) is_continuous: bool,
     /// Whether it has a data directory, and its cluster has no other voter (`agent/forming/belonging/succession.rs`).
     #[serde(with = "Since::<7>")]
     pub(crate) is_only_voter: bool,
-    /// The answer to [`MEET`] has it beside the introduction. `None` in the answer to `Request::Meet`.
+    /// The answer to [`MEET`] has it beside the introduction.
     #[serde(skip)]
     pub(crate) standing: Option<Standing>,
 }
@@ -61,7 +61,7 @@ pub(crate) struct Standing {
     pub(crate) is_running: bool,
     /// Whether it has no cluster, and may be about to create the plan for one.
     pub(crate) is_forming: bool,
-    /// Only release 0.2.0 sets and reads this.
+    /// Only a part of the format.
     pub(crate) is_provisional: bool,
 }
 

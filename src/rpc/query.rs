@@ -79,7 +79,7 @@ impl QueryReply {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MemberProfile {
     pub(crate) zone: Option<String>,
-    /// Only release 0.2.0 sets and reads this.
+    /// Only a part of the format.
     pub(crate) is_founder: bool,
     pub(crate) expect: Option<usize>,
 }

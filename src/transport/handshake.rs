@@ -104,8 +104,8 @@ fn encode_message(kind: u8, versions: &RangeInclusive<u16>, body: &[u8]) -> Vec<
     bytes
 }
 
-/// The format version of release 0.2.0. Stored data, and single messages on such a connection, may have an older one.
-pub(crate) const OLDEST_PEER_VERSION: u8 = 6;
+/// The format version of release 0.3.0. Stored data, and single messages on such a connection, may have an older one.
+pub(crate) const OLDEST_PEER_VERSION: u8 = 7;
 
 /// The format versions that a program supports if it knows `newest`. A simulated program that writes old data only meets its own kind.
 fn supported_versions(newest: u8) -> RangeInclusive<u16> {

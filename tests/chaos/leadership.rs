@@ -6,12 +6,13 @@ use futures_util::{FutureExt as _, future::try_join_all};
 use leasehold::{
     chaos::{DiskFault, InjectedBug, NemesisOp, Sim},
     members::MemberRole,
+    testing::ARTIFICIAL_VERSION,
 };
 
 use crate::{
     MS, S,
     cluster::find_leader,
-    mixed_releases::{PRESENT_VERSION, RELEASED_VERSION, restart_with},
+    mixed_releases::{RELEASED_VERSION, restart_with},
     seeds::variants,
     slow_parts::{acquire, cluster, cut, links, roles, time_on},
 };
@@ -154,7 +155,7 @@ async fn raise_the_version_on_a_stalled_disk(sim: &Sim) -> usize {
     }
     let [last, one, other] = roles(sim).await;
     for agent in [one, other] {
-        restart_with(sim, agent, PRESENT_VERSION).await;
+        restart_with(sim, agent, ARTIFICIAL_VERSION).await;
     }
     sim.nemesis(NemesisOp::Stop(last));
     assert!(soon(sim, || !sim.has_process(last)).await);
@@ -162,7 +163,7 @@ async fn raise_the_version_on_a_stalled_disk(sim: &Sim) -> usize {
     time_on(sim, leader, acquire).await;
     sim.sleep(S).await;
     sim.nemesis(NemesisOp::Disk { agent: leader, fault: DiskFault::Stall(HOUR) });
-    sim.set_format_version(last, PRESENT_VERSION);
+    sim.set_format_version(last, ARTIFICIAL_VERSION);
     sim.nemesis(NemesisOp::Restart(last));
     let agent = sim.ready(leader).await;
     assert!(soon(sim, || agent.status().behind > 0).await);

@@ -9,7 +9,7 @@ use std::{
 
 use leasehold::{
     chaos::{FaultPlan, NemesisOp, Sim, workload},
-    testing::skip_tokens,
+    testing::{ARTIFICIAL_VERSION, skip_tokens},
 };
 
 use crate::{
@@ -52,9 +52,8 @@ fn all_rules_hold_while_agents_are_upgraded_and_go_back() {
     assert!(accepted.into_inner() > 0, "no cluster has used the new version");
 }
 
-/// The format versions of release 0.2.0 and of this one.
-pub(crate) const RELEASED_VERSION: u8 = 6;
-pub(crate) const PRESENT_VERSION: u8 = 7;
+/// The format version of release 0.3.0.
+pub(crate) const RELEASED_VERSION: u8 = 7;
 
 /// Ends all three agents, and starts the first `count` as a release with this format version.
 pub(crate) async fn start_anew(sim: &Sim, count: usize, version: u8) {
@@ -84,7 +83,7 @@ pub(crate) async fn restart_with(sim: &Sim, agent: usize, version: u8) {
 #[test]
 fn agents_of_two_releases_understand_each_other_through_a_relay_of_either() {
     // Of the leader, of the follower whose link to it is cut, and of the relay.
-    let [old, new] = [RELEASED_VERSION, PRESENT_VERSION];
+    let [old, new] = [RELEASED_VERSION, ARTIFICIAL_VERSION];
     for versions in variants([[new, old, new], [old, new, new], [new, new, old]]) {
         let script = async |sim: Sim| {
             for (agent, version) in versions.into_iter().enumerate() {

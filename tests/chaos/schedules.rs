@@ -13,7 +13,7 @@ use leasehold::{
 
 use crate::{
     MS, S,
-    mixed_releases::{PRESENT_VERSION, RELEASED_VERSION, restart_with, start_anew},
+    mixed_releases::{RELEASED_VERSION, restart_with, start_anew},
     recorded_log::RecordedLog,
     seeds::{run_seeds, seeds},
 };
@@ -206,20 +206,21 @@ fn slot_that_ends_behind_a_long_run_is_missed_unless_that_run_is_its_own() {
 #[test]
 fn job_is_unavailable_until_all_members_know_slots() {
     let script = async |sim: Sim| {
-        start_anew(&sim, HOSTS, RELEASED_VERSION).await;
+        start_anew(&sim, HOSTS, RELEASED_VERSION - 1).await;
         let job = async || {
             let request = sim.ready(0).await.lease("report").cron("@yearly");
             sim.spawn_on(0, async { request.acquire().await.map(drop) }).await.unwrap()
         };
-        for upgraded in 0..HOSTS - 1 {
-            restart_with(&sim, upgraded, PRESENT_VERSION).await;
-            let error = job().await.unwrap_err();
-            assert!(
-                matches!(&error, AcquireError::Unavailable { detail, .. } if detail.contains("upgrade")),
-                "{error}"
-            );
-        }
-        restart_with(&sim, HOSTS - 1, PRESENT_VERSION).await;
+
+        // The absent member keeps the cluster at the format of its data.
+        start_anew(&sim, HOSTS - 1, RELEASED_VERSION).await;
+        let error = job().await.unwrap_err();
+        assert!(
+            matches!(&error, AcquireError::Unavailable { detail, .. } if detail.contains("upgrade")),
+            "{error}"
+        );
+
+        restart_with(&sim, HOSTS - 1, RELEASED_VERSION).await;
         job().await.unwrap();
     };
     Sim::builder().start_no_agents().run(script).unwrap();

@@ -9,7 +9,7 @@ use leasehold::{
 use crate::{
     S,
     cluster::find_leader,
-    mixed_releases::{self, PRESENT_VERSION},
+    mixed_releases::{self, RELEASED_VERSION},
 };
 
 const COMMANDS: usize = 40;
@@ -89,7 +89,7 @@ fn each_command_has_its_own_entry_until_the_last_member_of_old_data_has_returned
     let script = async |sim: Sim| {
         // Each agent leads or forwards. A program with format 4 could not read the log after an entry of format 5.
         for (round, (count, version, used)) in
-            [(3, 4, 4), (2, PRESENT_VERSION, 4), (3, 4, 4), (3, PRESENT_VERSION, PRESENT_VERSION)]
+            [(3, 4, 4), (2, RELEASED_VERSION, 4), (3, 4, 4), (3, RELEASED_VERSION, RELEASED_VERSION)]
                 .into_iter()
                 .enumerate()
         {

@@ -54,16 +54,16 @@ async fn write_lease_in_a_file_continues_after_its_last_token() {
     }
 }
 
-/// Locks a file with the call of release 0.2.0. `None` if another lock is in the way.
+/// Locks a file with the call of release 0.3.0. `None` if another lock is in the way.
 fn try_lock_as_released(path: &Path) -> Option<File> {
     let file = File::open(path).unwrap();
-    fs2::FileExt::try_lock_exclusive(&file).ok().map(|()| file)
+    file.try_lock().ok().map(|()| file)
 }
 
 /// Waits, because a process that another test starts can have an ended lock for a moment.
 fn lock_as_released(path: &Path) -> File {
     let file = File::open(path).unwrap();
-    fs2::FileExt::lock_exclusive(&file).unwrap();
+    file.lock().unwrap();
     file
 }
 

@@ -345,9 +345,6 @@ impl Diagnose for Hindrance {
             }
             Self::OtherListing => text!["discovery lists other agents for it than for this one"],
 
-            Self::NoDiscovery => {
-                text!["it has release 0.2.0, with founders or members to join"].help("upgrade it, too")
-            }
             Self::OtherStorage { in_memory: true } => text!["it is in memory"],
             Self::OtherStorage { in_memory: false } => text!["it has a data directory"],
             Self::NoExpectedNumber => {
@@ -364,7 +361,9 @@ impl Diagnose for Hindrance {
                 .help("give all agents the same (`profile`, --profile)"),
 
             Self::Starting => {
-                text!["it is starting, discovery doesn't show it its own address yet, or its log has another reason"]
+                text![
+                    "it is starting, discovery doesn't show it its own address yet, or its log has another reason"
+                ]
             }
             Self::NotReadyToForm => {
                 text!["it has new hints, or knows of a cluster that this agent doesn't reach"]

@@ -111,10 +111,10 @@ impl BootstrapPlan {
     }
 }
 
-/// A request about a bootstrap. Part of the wire format, so it keeps the variants and fields that only 0.2.0 uses.
+/// A request about a bootstrap. Part of the wire format, so it keeps the variants and fields that no agent uses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum BootstrapRequest {
-    /// Introduces a founder of release 0.2.0.
+    /// Only keeps its position.
     Hello {
         /// Its list of founders, sorted.
         founders: Vec<String>,
@@ -130,7 +130,7 @@ pub(crate) enum BootstrapRequest {
 /// The response to a [`BootstrapRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum BootstrapResponse {
-    /// To `Hello`, from an agent with a cluster; to `Identify`.
+    /// To `Identify`.
     Hello {
         /// Its node id.
         node: NodeId,
@@ -138,18 +138,18 @@ pub(crate) enum BootstrapResponse {
         agent: String,
         /// The cluster that it promised to join, or belongs to.
         cluster: Option<ClusterId>,
-        /// Whether the plan of that cluster contains the sender of the request.
+        /// Always false.
         includes_sender: bool,
         /// Whether it has no data directory.
         in_memory: bool,
         /// Whether it may forget that cluster, because it hears no leader, and has nothing of it on a disk.
         may_forget: bool,
-        /// Empty since 0.3.0.
+        /// Always empty.
         missing: Vec<String>,
     },
-    /// To `Hello`, from an agent without a cluster. The founder then waits.
+    /// Only keeps its position.
     DifferentFounders {
-        /// Empty since 0.3.0.
+        /// Always empty.
         founders: Vec<String>,
     },
     /// To `Promise`: the promise is stored.
@@ -169,9 +169,9 @@ pub(crate) enum BootstrapResponse {
         /// The node id of this founder.
         node: NodeId,
     },
-    /// To `Promise`: refused, because a founder of release 0.2.0 waits for one that the plan leaves out.
+    /// Only keeps its position.
     NotMissing {
-        /// The address of that founder.
+        /// The address of a founder.
         founder: String,
     },
 }
@@ -236,17 +236,15 @@ impl Bootstrapper {
     /// Handles a request of another agent. Blocks while it stores a promise.
     pub(crate) fn handle(&self, request: BootstrapRequest, stance: &Stance) -> BootstrapResponse {
         match request {
-            BootstrapRequest::Hello { .. } if self.cluster().is_none() => {
-                BootstrapResponse::DifferentFounders { founders: Vec::new() }
-            }
-            BootstrapRequest::Hello { node, .. } => self.introduce(Some(node), stance),
-            BootstrapRequest::Identify => self.introduce(None, stance),
+            BootstrapRequest::Hello { .. } | BootstrapRequest::Identify => self.introduce(stance),
             // An agent that has started again is a new node, and can't keep the promise of the old one.
             BootstrapRequest::Promise(plan) if !plan.members.contains_key(&self.node) => {
                 BootstrapResponse::NotInPlan { node: self.node }
             }
             // The coordinator's last round may be older than that.
-            BootstrapRequest::Promise(_) if stance.is_kept_out => BootstrapResponse::NotInPlan { node: self.node },
+            BootstrapRequest::Promise(_) if stance.is_kept_out => {
+                BootstrapResponse::NotInPlan { node: self.node }
+            }
             BootstrapRequest::Promise(plan) => match self.promise(plan) {
                 Ok(()) => BootstrapResponse::Promised,
                 Err(PromiseError::OtherCluster(cluster)) => BootstrapResponse::OtherCluster { cluster },
@@ -257,15 +255,14 @@ impl Bootstrapper {
         }
     }
 
-    fn introduce(&self, to: Option<NodeId>, stance: &Stance) -> BootstrapResponse {
+    fn introduce(&self, stance: &Stance) -> BootstrapResponse {
         // Locked, so that a cluster that is being joined counts.
         let joined = self.joined.lock().unwrap_or_else(PoisonError::into_inner);
-        let plan = self.plan();
         BootstrapResponse::Hello {
             node: self.node,
             agent: self.agent.clone(),
-            cluster: plan.as_ref().map(|plan| plan.cluster).or(*joined),
-            includes_sender: plan.is_some_and(|plan| to.is_some_and(|node| plan.members.contains_key(&node))),
+            cluster: self.plan().map(|plan| plan.cluster).or(*joined),
+            includes_sender: false,
             in_memory: self.in_memory,
             may_forget: stance.may_forget,
             missing: Vec::new(),

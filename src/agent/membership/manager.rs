@@ -504,9 +504,9 @@ fn not_leader(leadership: &LeaderInfo) -> RequestError {
 }
 
 /// Describes how the timing of an agent differs from the cluster's. `None` if they agree. The ttl may differ, because
-/// each lease has its own. So may the default of its limit, which a member of 0.2.0 can have taken from an older cluster.
+/// each lease has its own.
 pub(crate) fn timing_difference(agent: &Timing, cluster: &Timing) -> Option<String> {
-    if (Timing { ttl: cluster.ttl, ttl_max_default: cluster.ttl_max_default, ..*agent }) == *cluster {
+    if (Timing { ttl: cluster.ttl, ..*agent }) == *cluster {
         return None;
     }
     let describe = |timing: &Timing| {

@@ -75,11 +75,9 @@ impl LeaderRoute {
 
         while let Some(left) = attempts.remaining(now) {
             let leader = self.consensus.leadership().leader;
-            let updated = attempts.updated(request);
             attempts.start(async move {
-                let copy = updated.as_deref().unwrap_or(request);
                 self.answer_times
-                    .measure(request, self.ask_once(copy, leader, left.min(ANSWER_TIME_MAX)))
+                    .measure(request, self.ask_once(request, leader, left.min(ANSWER_TIME_MAX)))
                     .await
             });
 

@@ -135,10 +135,6 @@ impl AgentServer {
             .check_permission(&caller.rights, Some(&caller.agent))
             .map_err(|text| RequestRefusal::new(code::NOT_PERMITTED, text))?;
         match &request {
-            Request::Meet { address, cluster, .. } => {
-                require_member(caller)?;
-                return respond(caller, &Response::Met(Box::new(self.introduce(caller, address, *cluster))));
-            }
             Request::Init { holders_gone } => {
                 let reply = Box::pin(self.start.init(*holders_gone, timeout.min(REQUEST_TIMEOUT_MAX))).await;
                 return respond(caller, &reply.map_or_else(Response::Failed, Response::Init));

@@ -55,7 +55,7 @@ impl Scene {
     /// The agent at `a` expects three, and has asked the hosts from `b` on. Each has a word:
     ///
     /// - `-` is silent;
-    /// - `k` has the same name to discover, `f` is a founder of release 0.2.0, and `o` has another name and an older release;
+    /// - `k` has the same name to discover, and `o` has another name and tells no hosts;
     /// - `l` has another name that lists the same hosts, and `s` one that lists others;
     /// - a digit follows if it has that cluster, and then `?` if it hears no leader.
     fn drawn(words: &str) -> Self {
@@ -66,8 +66,7 @@ impl Scene {
                 "k" => (vec!["app"], Some(hosts.iter().cloned().collect())),
                 "l" => (vec!["alias"], Some(hosts.iter().cloned().collect())),
                 "s" => (vec!["test"], Some(vec![host.into(), "z".to_owned()])),
-                "o" => (vec!["alias"], None),
-                _ => (vec![], None),
+                _ => (vec!["alias"], None),
             };
             let known = |number: u8| KnownCluster {
                 id: cluster(number),
@@ -82,7 +81,7 @@ impl Scene {
                 is_only_voter: false,
                 timing: Timing::default(),
                 discover: discover.into_iter().map(String::from).collect(),
-                expect: if word.starts_with(['f', 'o']) { None } else { Some(3) },
+                expect: if word.starts_with('o') { None } else { Some(3) },
                 listed,
                 standing: None,
                 cluster: word.get(1..2).map(|digit| known(digit.parse().unwrap())),
@@ -214,7 +213,6 @@ fn newcomer_joins_its_own_fleet_and_forms_only_with_all_listed_hosts() {
         ("l l", "form 3 of 3"),
         ("k", "lists 2 of the 3"),
         ("k k -", "waiting for the agents that discovery lists"),
-        ("k k f", "upgrade it, too"),
         ("k1 - -", "join 1"),
         ("k1? k1", "join 1"),
         ("k1? k k", "waiting for a leader"),
@@ -230,10 +228,9 @@ fn newcomer_joins_its_own_fleet_and_forms_only_with_all_listed_hosts() {
         ("k1 o2 o2", "join 1"),
         // One of this fleet has joined the strangers.
         ("k1 k2 s2", "join 1"),
-        // The same fleet has other names, or still has founders.
+        // The same fleet has other names.
         ("l1 l1 -", "join 1"),
         ("o1 o1", "join 1"),
-        ("f1 f1 k", "join 1"),
     ] {
         let found = step(Scene::drawn(words).newcomer());
         assert!(found.contains(expected), "{words}: {found}");
@@ -354,7 +351,7 @@ fn member_gives_up_only_for_a_newer_cluster_of_its_fleet_that_has_a_leader() {
         ("k3 k2", "give up for 3", "give up for 3"),
         ("k3? k2", "continue", "waiting for a leader of a cluster that is newer"),
         ("s3 s3", "continue", "continue"),
-        ("l3 o3 f3", "continue", "continue"),
+        ("l3 o3 o3", "continue", "continue"),
         ("k3 s3", "continue", "continue"),
         ("k3 k3 s3", "give up for 3", "give up for 3"),
     ] {
@@ -462,7 +459,7 @@ fn command_waits_for_a_peer_that_knows_of_a_cluster() {
 
 #[test]
 fn unlisted_member_without_a_leader_stands_in_the_way_only_if_it_can_forget() {
-    let scene = Scene::drawn("k1? f1? f1");
+    let scene = Scene::drawn("k1? o1? o1");
     let counts = ["b", "c", "d"].map(|host| scene.view().counts_although_unlisted(&scene.round.agents[host]));
     assert_eq!(counts, [true, false, true]);
 }

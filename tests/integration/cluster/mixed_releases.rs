@@ -3,11 +3,9 @@
 
 use std::{future::Future, time::Duration};
 
-use futures_util::future::{join_all, select};
 use leasehold::{
     Agent, Client,
     errors::StartError,
-    limits::leases::ACQUIRES_IN_FLIGHT_MAX,
     testing::{ARTIFICIAL_VERSION, set_newest_version, skip_tokens},
 };
 use tokio::runtime::{self, Handle, Runtime};
@@ -20,8 +18,8 @@ use super::{
 
 /// The present format version. The runtime of the test belongs to this release.
 const PRESENT_VERSION: u8 = ARTIFICIAL_VERSION - 1;
+const FORMAT_OF_0_3_0: u8 = 7;
 const FORMAT_OF_0_2_0: u8 = 6;
-const FORMAT_OF_0_1_8: u8 = 5;
 
 /// A runtime whose threads belong to the release with this format version. Its agents and clients must share it.
 struct OtherRelease(Option<Runtime>);
@@ -166,32 +164,10 @@ async fn client_of_the_last_release_gets_a_lease_and_an_earlier_one_is_told_to_u
         run_on(release.handle(), client.connect_within(Duration::from_secs(2)).connect()).await
     };
 
-    let last = OtherRelease::new(FORMAT_OF_0_2_0);
+    let last = OtherRelease::new(FORMAT_OF_0_3_0);
     let client = connect(&last).await.unwrap();
     run_on(last.handle(), async move { client.acquire("a").await.unwrap().release().await.unwrap() }).await;
 
-    let refused = connect(&OtherRelease::new(FORMAT_OF_0_1_8)).await.unwrap_err();
+    let refused = connect(&OtherRelease::new(FORMAT_OF_0_2_0)).await.unwrap_err();
     assert!(refused.to_string().contains("upgrade the older program"), "{refused}");
-}
-
-/// That agent can't be asked about several waiters together.
-#[tokio::test]
-async fn waiter_behind_all_long_polls_learns_of_its_grant_from_an_agent_of_the_last_release() {
-    const CROWD: usize = 2 * ACQUIRES_IN_FLIGHT_MAX;
-    let last = OtherRelease::new(FORMAT_OF_0_2_0);
-    let agent = run_on(last.handle(), builder_in_memory().share_runtime(true).start()).await.unwrap();
-    let client = Client::builder("newer").agents([agent.status().address]).connect().await.unwrap();
-    let holder = Client::builder("holder").agents([agent.status().address]).connect().await.unwrap();
-    let (_popular, rare) = (holder.acquire("popular").await.unwrap(), holder.acquire("rare").await.unwrap());
-    assert_eq!(agent.status().format_version, FORMAT_OF_0_2_0);
-
-    let waiters = || agent.status().waiters as usize;
-    let mut crowd = Box::pin(join_all((0..CROWD).map(|_| client.acquire("popular"))));
-    select(&mut crowd, Box::pin(wait_until("all to wait", || waiters() == CROWD))).await;
-    let mut latest = Box::pin(client.acquire("rare"));
-    select(&mut latest, Box::pin(wait_until("the latest one to wait", || waiters() > CROWD))).await;
-
-    rare.release().await.unwrap();
-    let lease = with_timeout("the grant", latest).await.unwrap();
-    assert_eq!((lease.check(), waiters()), (Ok(()), CROWD));
 }

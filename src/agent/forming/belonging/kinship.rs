@@ -61,7 +61,7 @@ pub(super) fn has_complete_list(member: &Introduction) -> bool {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kinship {
     Same,
-    /// Nothing speaks against it: it lists this agent, is a founder of release 0.2.0, or only one of the two has a cluster name.
+    /// Nothing speaks against it: it lists this agent, or only one of the two has a cluster name.
     Possible,
     /// The agent has other names, and nothing is known about their hosts.
     Doubtful,
@@ -121,9 +121,7 @@ impl<'a> View<'a> {
             (None, None) if share_a_name(&own.discover, &other.discover) => Kinship::Same,
             // The fleet may have got its cluster name while this agent was down or cut off. Its old cluster must not go on then.
             _ if share_a_name(&own.discover, &other.discover) && own.cluster.is_some() => Kinship::Same,
-            _ if share_a_name(&own.discover, &other.discover) || other.discover.is_empty() => {
-                Kinship::Possible
-            }
+            _ if share_a_name(&own.discover, &other.discover) => Kinship::Possible,
             _ => match lists_this_agent {
                 Some(true) => Kinship::Possible,
                 // An agent that never votes needs no listing.

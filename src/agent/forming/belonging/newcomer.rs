@@ -387,8 +387,6 @@ impl Newcomer<'_> {
         let mut everybody = round.agents.values().chain([own]);
         if agent.cluster.is_some() || self.view.kinship(agent) == Kinship::Stranger {
             Some(Hindrance::OtherFleet)
-        } else if agent.discover.is_empty() {
-            Some(Hindrance::NoDiscovery)
         } else if !agent.is_ready_to_form() {
             Some(Hindrance::Starting)
         } else if round.listing.kind == AddressKind::HostAndPort

@@ -122,7 +122,6 @@ pub(crate) enum Hindrance {
     OtherListing,
 
     // Its settings.
-    NoDiscovery,
     NoExpectedNumber,
     OtherStorage { in_memory: bool },
     LoopbackAddress(String),

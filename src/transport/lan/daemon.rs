@@ -20,8 +20,6 @@ const TAGS_KEY: &str = "fleet";
 const RECORD_TTL_SECS: u32 = 60;
 /// How often the daemon looks for new addresses of this machine.
 const ADDRESS_CHECK_SECS: u32 = 1;
-/// With more records in its cache, `mdns-sd` may ignore new agents until the others expire. An agent has four or five.
-const RECORDS_MAX: i64 = 9_000;
 /// The most events that are taken at once.
 const EVENTS_MAX: usize = 256;
 /// The pause after them.
@@ -37,8 +35,17 @@ pub(super) struct Daemon {
 
 /// A change among the announcements of all fleets.
 pub(super) enum Event {
-    Found { name: String, tags: String, ips: Vec<IpAddr>, port: u16 },
-    Gone { name: String },
+    Found {
+        name: String,
+        tags: String,
+        ips: Vec<IpAddr>,
+        port: u16,
+    },
+    Gone {
+        name: String,
+    },
+    /// The daemon ignores new agents until other announcements expire.
+    CacheFull,
 }
 
 impl Daemon {
@@ -106,14 +113,6 @@ impl Daemon {
         }
     }
 
-    /// Whether the daemon has kept more than any real link announces.
-    pub(super) async fn is_overfull(&self) -> bool {
-        let Ok(answer) = self.daemon.get_metrics() else { return false };
-        let Ok(metrics) = answer.recv_async().await else { return false };
-        let records = metrics.iter().filter(|(name, _)| name.starts_with("cached-")).map(|(_, count)| count);
-        records.sum::<i64>() > RECORDS_MAX
-    }
-
     /// As a drop, but waits until the announcement is withdrawn. The process may end after that.
     pub(super) async fn close(self) {
         if let Ok(ended) = self.daemon.shutdown() {
@@ -163,6 +162,7 @@ impl Event {
                 port: service.get_port(),
             }),
             ServiceEvent::ServiceRemoved(_, name) => Some(Self::Gone { name }),
+            ServiceEvent::CacheFull(_) => Some(Self::CacheFull),
             _ => None,
         }
     }

@@ -88,11 +88,6 @@ impl DaemonGroup {
         Some(interfaces)
     }
 
-    /// See [`Daemon::is_overfull`].
-    pub(super) async fn is_overfull(&self) -> bool {
-        join_all(self.daemons.iter().map(Daemon::is_overfull)).await.contains(&true)
-    }
-
     /// See [`Daemon::close`].
     pub(super) async fn close(self) {
         join_all(self.daemons.into_iter().map(Daemon::close)).await;

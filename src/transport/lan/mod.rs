@@ -31,8 +31,6 @@ use std::{
     time::Duration,
 };
 
-use futures_util::future::join;
-
 use self::{
     announcements::Announcements,
     daemon::Event,
@@ -108,7 +106,8 @@ impl Lan {
         self.tasks.spawn_with_cleanup(async move {
             let tags = shared.tags();
             let found = Announcements::default();
-            let mut search = Search { shared, listening, tags, daemons, link_check: None, found };
+            let mut search =
+                Search { shared, listening, tags, daemons, link_check: None, found, is_cache_full: false };
             runtime::select2(tasks.stopping(), search.run()).await;
             search.daemons.close().await;
         });
@@ -184,6 +183,8 @@ struct Search {
     /// Only an agent has it, and only until it has succeeded.
     link_check: Option<LinkCheck>,
     found: Announcements,
+    /// Whether one of the present daemons has said so.
+    is_cache_full: bool,
 }
 
 impl Search {
@@ -195,8 +196,7 @@ impl Search {
         let mut paused = searched;
         loop {
             self.receive_for(CHECK_INTERVAL).await;
-            // Both questions at once, so that the daemon's thread wakes once.
-            let (present, is_overfull) = join(self.daemons.interfaces(), self.daemons.is_overfull()).await;
+            let present = self.daemons.interfaces().await;
             if let Some(present) = &present {
                 self.check_link(present);
             }
@@ -204,7 +204,7 @@ impl Search {
             // A new daemon announces twice and asks three times, so a lost packet doesn't matter. And it has an empty cache.
             let tags = self.shared.tags();
             let is_outdated = present.is_none() || present != interfaces || tags != self.tags;
-            if (is_outdated || is_overfull) && self.replace_daemons() {
+            if (is_outdated || self.is_cache_full) && self.replace_daemons() {
                 self.tags = tags;
                 interfaces = self.begin().await;
                 searched = Stopwatch::start();
@@ -281,6 +281,7 @@ impl Search {
             Ok(daemons) => {
                 self.found.remove_agent(&self.daemons.own_name());
                 self.daemons = daemons;
+                self.is_cache_full = false;
                 true
             }
             Err(detail) => {
@@ -305,6 +306,7 @@ impl Search {
                     }
                     Event::Found { .. } => lock(&self.shared.findings).has_other_fleet = true,
                     Event::Gone { name } => self.found.remove(&name, daemon),
+                    Event::CacheFull => self.is_cache_full = true,
                 }
             }
             self.publish();

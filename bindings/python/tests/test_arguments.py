@@ -87,6 +87,23 @@ def test_fence_takes_paths_as_people_write_them(
     assert "'~/fence' exists in the working directory" in caplog.text
 
 
+def test_variable_in_the_path_of_a_fence_is_expanded_or_refused(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.delenv("F", raising=False)
+    for written in ("$F", tmp_path / "${F}"):
+        with pytest.raises(leasehold.Rejected, match="F is not set"):
+            leasehold.Fence(written)
+    assert os.listdir(tmp_path) == []
+
+    monkeypatch.setenv("F", str(tmp_path / "fence"))
+    leasehold.Fence("$F").admit(7)
+    assert leasehold.Fence("fence").largest == 7
+
+    # A fence that has this very name must not forget its token.
+    (tmp_path / "fence").rename("$F")
+    assert leasehold.Fence("$F").largest == 7
+
+
 def test_durations_can_be_timedeltas(client: Client, other: Client, name: str) -> None:
     hour = timedelta(hours=1)
     job = client.lock(

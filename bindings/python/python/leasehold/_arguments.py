@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from datetime import timedelta
 from typing import Any, overload
 
+from . import _native
 from ._errors import Rejected
 from ._file_calls import outside_loop
 
@@ -76,24 +77,20 @@ def working_directory() -> str:
 
 
 def expanded_path(path: str | os.PathLike[str], directory: str | None = None) -> str:
-    """The absolute path, with the home directory instead of a leading `~`. Symbolic links stay."""
+    """The absolute path, with `~` and `$NAME` expanded as in the CLI. Symbolic links stay."""
     written = refuse_secret(os.fsdecode(path), "a path")
-    if not written or os.path.isabs(written):
-        return written
+    directory = directory or working_directory()
 
-    absolute = os.path.join(directory or working_directory(), written)
+    # Rust would look for it in the present working directory.
+    as_written = os.path.join(directory, written)
+    if written and outside_loop(os.path.lexists)(as_written):
+        if written.startswith("~"):
+            logging.getLogger("leasehold").warning(
+                "%r exists in the working directory, so it is used instead of a path in the home directory; "
+                "write its whole path, or move it while no process uses it",
+                written,
+            )
+        return as_written
 
-    expanded = os.path.expanduser(written)
-    if expanded == written:
-        return absolute
-
-    if outside_loop(os.path.lexists)(absolute):
-        # An empty data directory or fence in the home directory would forget votes and tokens.
-        logging.getLogger("leasehold").warning(
-            "%r exists in the working directory, so it is used instead of %r; write its whole path, "
-            "or move it while no process uses it",
-            written,
-            expanded,
-        )
-        return absolute
-    return expanded
+    expanded = outside_loop(_native.path_from_text)(written)
+    return os.path.join(directory, expanded) if expanded else ""

@@ -1,8 +1,8 @@
 //! An acquire that fails, or whose agent or client stops, leaves nothing behind. Otherwise its error says so.
 
-use std::time::Duration;
+use std::{pin::pin, time::Duration};
 
-use futures_util::future::join;
+use futures_util::future::{join, select};
 use leasehold::{
     Lease,
     chaos::{LinkConditions, NemesisOp, Sim},
@@ -62,9 +62,26 @@ async fn queued_job_with_lost_cancellation(sim: &Sim, outage: Duration) -> (Acqu
 #[test]
 fn error_promises_nothing_while_an_earlier_attempt_may_be_queued() {
     let script = async |sim: Sim| {
-        // A late copy of the first attempt could still join the queue.
-        let (error, _) = queued_job_with_lost_cancellation(&sim, TIMEOUT + S).await;
+        let leader = find_leader(&sim).await;
+        let (follower, other) = ((leader + 1) % 3, (leader + 2) % 3);
+        let _held = sim.ready(leader).await.lease("x").ttl(5 * TIMEOUT).acquire().await.unwrap();
+        let waiters = async || sim.ready(leader).await.inspect("x").await.unwrap().waiter_count;
+        let request = sim.ready(follower).await.lease("x").ttl(5 * S).wait_at_most(TIMEOUT);
+        let mut call = pin!(request.acquire());
+        select(call.as_mut(), pin!(sim.sleep(S))).await;
+        assert_eq!(waiters().await, 1);
+
+        // A call that isn't polled gives its place up, and then tries again. No leader gets its cancellation.
+        [leader, other].into_iter().for_each(|agent| sim.nemesis(NemesisOp::Crash(agent)));
+        sim.sleep(TIMEOUT / 2).await;
+        let error = call.await.unwrap_err();
         assert!(matches!(error, AcquireError::Unknown { .. }), "{error}");
+        assert!(error.to_string().contains("an earlier attempt"), "{error}");
+
+        // The cancellation is repeated, and would race with the look at the queue.
+        sim.nemesis(NemesisOp::Isolate(follower));
+        [leader, other].into_iter().for_each(|agent| sim.nemesis(NemesisOp::Restart(agent)));
+        assert_eq!(waiters().await, 1, "without a leader, a waiter outlives its ttl");
     };
     Sim::builder().agents(3).run(script).unwrap();
 }

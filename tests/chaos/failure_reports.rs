@@ -1,9 +1,16 @@
 //! The failure of a user's workload explains itself.
 
-use std::{cell::RefCell, env, fs, process::Command, rc::Rc, time::Duration};
+use std::{
+    cell::{Cell, RefCell},
+    env, fs,
+    process::Command,
+    rc::Rc,
+    time::Duration,
+};
 
-use leasehold::chaos::{
-    Failure, Fault, FaultPlan, Report, ScheduledFault, Sim, SimBuilder, Target, run_seeds,
+use leasehold::{
+    Token,
+    chaos::{Failure, Fault, FaultPlan, Report, ScheduledFault, Sim, SimBuilder, Target, run_seeds},
 };
 
 use crate::{MS, S};
@@ -248,4 +255,41 @@ fn the_command_in_the_report_replays_the_shrunk_run() {
             "{invalid}: {refused}"
         );
     }
+}
+
+/// The report of a run in which `orders/1` expires long before the end. The check fails with the message for its token.
+fn report_after_many_other_leases(message: fn(Token) -> String) -> (String, Token) {
+    let script = |sim: Sim| async move {
+        let agent = sim.ready(0).await;
+        let expiring = agent.lease("orders/1").ttl(2 * S).without_renewal().acquire().await.unwrap();
+        let _next = agent.lease("orders/1").acquire().await.unwrap();
+        for number in 10..30 {
+            agent.acquire(&format!("orders/{number}")).await.unwrap().release().await.unwrap();
+        }
+        expiring.token()
+    };
+    let token = Rc::new(Cell::new(Token::new(0)));
+    let checked = token.clone();
+    let check = move |run: &Report<Token>| {
+        checked.set(run.value);
+        Err(message(run.value))
+    };
+    let report = Sim::builder().agents(1).workload(script).check(check).run().unwrap_err().to_string();
+    (report, token.get())
+}
+
+#[test]
+fn report_follows_the_token_or_the_name_in_the_message() {
+    for message in
+        [|token| format!("token={token} has written late"), |_| "two writers of orders/1.".to_owned()]
+    {
+        let (report, token) = report_after_many_other_leases(message);
+        let (_, story) = report.split_once(&format!("the lease with token {token}, ")).expect(&report);
+        let lines = Vec::from_iter(story.lines().skip(1).take(3));
+        assert!(lines[0].ends_with(&format!("orders/1: granted to agent-0, token {token}")), "{report}");
+        assert!(lines[1].contains("ends (expired)") && lines[2].contains("orders/1: granted"), "{report}");
+    }
+
+    let (report, _) = report_after_many_other_leases(|_| "orders/100 is wrong".to_owned());
+    assert!(!report.contains("the lease with token"), "{report}");
 }

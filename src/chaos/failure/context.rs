@@ -27,7 +27,7 @@ const NOTES_PER_AUTHOR: usize = 3;
 /// The maximum number of characters of a note.
 const NOTE_CHARS_MAX: usize = 300;
 
-fn last<T>(items: &[T], count: usize) -> &[T] {
+pub(super) fn last<T>(items: &[T], count: usize) -> &[T] {
     &items[items.len().saturating_sub(count)..]
 }
 
@@ -111,7 +111,12 @@ fn fault_events(failure: &Failure) -> Vec<(Duration, String)> {
 }
 
 fn lease_events(history: &History) -> Vec<(Duration, String)> {
-    let event = |(_, at, changed): (u64, Duration, &LoggedChange)| match &changed.change.kind {
+    history.changes().filter_map(|(_, at, changed)| lease_event(at, changed)).collect()
+}
+
+/// `None` unless it is a grant or the end of a lease.
+pub(super) fn lease_event(at: Duration, changed: &LoggedChange) -> Option<(Duration, String)> {
+    match &changed.change.kind {
         ChangeKind::Granted { agent, token, .. } => {
             Some((at, format!("{}: granted to {agent}, token {token}", names(changed))))
         }
@@ -119,8 +124,7 @@ fn lease_events(history: &History) -> Vec<(Duration, String)> {
             Some((at, format!("{}: the lease of {agent} ends ({reason}), token {token}", names(changed))))
         }
         _ => None,
-    };
-    history.changes().filter_map(event).collect()
+    }
 }
 
 fn note_events(history: &History, moment: Duration) -> Vec<(Duration, String)> {
@@ -135,10 +139,11 @@ fn note_events(history: &History, moment: Duration) -> Vec<(Duration, String)> {
     // A loss does its damage only after a timeout, when routine requests have long displaced it.
     shown.extend((0..after).rev().filter(|index| is_note_of_loss(&notes[*index].text)).take(BEFORE));
 
-    let event = |note: &RecordedNote| {
-        (note.at, format!("{}: {}  ({})", note.author(), one_line(&note.text), note.place()))
-    };
-    shown.into_iter().map(|index| event(&notes[index])).collect()
+    shown.into_iter().map(|index| note_event(&notes[index])).collect()
+}
+
+pub(super) fn note_event(note: &RecordedNote) -> (Duration, String) {
+    (note.at, format!("{}: {}  ({})", note.author(), one_line(&note.text), note.place()))
 }
 
 /// The user's text without characters that control a terminal, and not too long.

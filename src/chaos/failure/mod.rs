@@ -5,10 +5,12 @@
 //! | `explain.rs` | repeats the run, to find the moment of the violation and the faults that it needs |
 //! | `variation.rs` | tells a run inside of the user's function how to differ |
 //! | `context.rs` | the holders and the events around the violation, as text |
+//! | `named_leases.rs` | the stories of the leases that the message of a failure names |
 //! | `replay.rs` | the variables and the command that replay a run |
 
 mod context;
 pub(super) mod explain;
+mod named_leases;
 pub(super) mod replay;
 pub(super) mod variation;
 
@@ -43,6 +45,8 @@ const REAL_CLOCK_HINT: &str =
 /// - **The holders** have the leases that the cluster had granted then. A paused client may still act on an older lease.
 /// - **The events** are faults, grants, ends of leases, and each note and [request](super::Remote) with its line. The last ones before
 ///   the violation lead to the faulty line. If its time isn't certain, the mark `^^^` says what is known.
+/// - **The stories** follow the leases whose tokens are in the message of the check or the `assert!`, or else those whose names are. So put
+///   them there.
 /// - **The replay** says whether the seed made the same run again. If not, [look for the cause](super::Sim#when-a-replay-differs).
 /// - **The timeline** is an HTML page with the faults, the holders and the notes of the whole run. It is beside the test's binary, in
 ///   cargo's target directory.
@@ -240,6 +244,7 @@ impl fmt::Display for Failure {
             self.write_faults(f)?;
             context::write_holders(f, &shown.history, shown.moment())?;
             context::write_events(f, shown, self.mark())?;
+            named_leases::write(f, shown)?;
             self.write_repeatability(f)?;
             if self.may_be_of_real_clock() {
                 writeln!(f, "{REAL_CLOCK_HINT}")?;

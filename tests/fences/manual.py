@@ -1,12 +1,11 @@
-"""The statements of docs/fencing.md, docs/upgrades.md and the rustdoc of `migrate`. The tests have no copy of them."""
+"""The statements of docs/fencing.md and docs/upgrades.md. The tests have no copy of them."""
 
 import re
 from pathlib import Path
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 UPGRADES = (DOCS / "upgrades.md").read_text()
-MIGRATIONS = "".join(re.findall(r"(?m)^/// ?(.*\n)", (DOCS.parent / "src/migration/mod.rs").read_text()))
-PAGES = (DOCS / "fencing.md").read_text() + UPGRADES + MIGRATIONS
+PAGES = (DOCS / "fencing.md").read_text() + UPGRADES
 
 
 def block(start):

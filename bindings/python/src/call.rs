@@ -177,6 +177,9 @@ where
     let (events, state) = (process.events, Mutex::new(State::Running(None)));
     let progress = Arc::new(Progress { events, state, has_ended: Condvar::new() });
     let end = EndOnDrop { progress: progress.clone(), result: None };
+
+    // tokio aligns each task to a cache line, and glibc reuses little of what large aligned blocks leave between small ones.
+    let future = Box::pin(future);
     let task = runtime.spawn(async move {
         let result = future.await;
         end.end_with(Box::new(move |py| match result {

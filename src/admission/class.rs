@@ -23,12 +23,15 @@ pub(crate) enum Class {
     Acquire,
     /// Reads, and all that is rare.
     Query,
-    /// Waits for an event, which takes time and no work.
+    /// Waits for a grant, which takes time and no work.
     Wait,
+    /// The same for a change.
+    Watch,
 }
 
 impl Class {
-    pub(super) const ALL: [Self; 5] = [Self::Renewal, Self::Ending, Self::Acquire, Self::Query, Self::Wait];
+    pub(super) const ALL: [Self; 6] =
+        [Self::Renewal, Self::Ending, Self::Acquire, Self::Query, Self::Wait, Self::Watch];
 
     pub(crate) fn of(request: &Request) -> Self {
         let is_acquire = |request| matches!(request, &BatchedRequest::Acquire(_));
@@ -41,7 +44,8 @@ impl Class {
             | Request::Cancel { .. }
             | Request::Transfer { .. }
             | Request::Revoke { .. } => Self::Ending,
-            Request::AwaitGrant { .. } | Request::Watch { .. } => Self::Wait,
+            Request::AwaitGrant { .. } => Self::Wait,
+            Request::Watch { .. } => Self::Watch,
             _ => Self::Query,
         }
     }
@@ -52,6 +56,7 @@ impl Class {
             Self::Renewal => 0,
             Self::Ending => 1,
             Self::Acquire | Self::Query | Self::Wait => 2,
+            Self::Watch => 3,
         }
     }
 }

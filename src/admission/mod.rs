@@ -6,7 +6,7 @@
 //! 1. Each request has a [`Class`]. The work in progress of each class is limited, and its callers take turns (`fair_queue.rs`).
 //! 2. An acquire that gets no turn within [`ACQUIRE_QUEUE_TIME_MAX`] is refused as busy, unless it comes from the agent's own program
 //!    or from a client within its share ([`Admission::admit_client`]). Any request beyond the quotas `requests` and
-//!    `requests_per_peer` is refused at once, which bounds the memory. Renewals and releases each have their own count there.
+//!    `requests_per_peer` is refused at once, which bounds the memory. Renewals, releases and watches each have their own count.
 //! 3. A refused client stays with its agent, and sends fewer acquires at a time (`concurrency_limit.rs`). The others wait in its own process, before
 //!    their ttl begins (`src/lease/command_queue.rs`).
 //!
@@ -79,7 +79,7 @@ struct State {
     /// In the order of [`Class::ALL`].
     queues: [FairQueue<Tenant, oneshot::Sender<()>>; Class::ALL.len()],
     /// By [`Class::quota`].
-    requests: [RequestCount; 3],
+    requests: [RequestCount; 4],
 }
 
 /// The requests that wait or are in progress.
@@ -104,7 +104,9 @@ impl Admission {
         let acquires = (quotas.requests / REQUESTS_PER_ACQUIRE).max(BATCHED_REQUESTS_MAX) as u32;
         let limits = |class| match class {
             // Thousands of clients may wait for one slow round trip.
-            Class::Renewal | Class::Wait => Limits { of_all: u32::MAX, of_each: CALLER_WORK_UNITS },
+            Class::Renewal | Class::Wait | Class::Watch => {
+                Limits { of_all: u32::MAX, of_each: CALLER_WORK_UNITS }
+            }
             Class::Ending => Limits { of_all: 2 * acquires, of_each: acquires },
             Class::Acquire => Limits { of_all: acquires, of_each: acquires },
             Class::Query => Limits { of_all: LISTS_MAX * class::LIST_COST, of_each: CALLER_WORK_UNITS },
@@ -302,7 +304,7 @@ mod tests {
         // Releases wait for the disk.
         waits.extend(std::iter::from_fn(|| enter(client("one"), Class::Ending).ok()));
         assert_eq!(waits.len(), 5);
-        assert!(enter(client("one"), Class::Renewal).is_ok());
+        assert!(enter(client("one"), Class::Renewal).is_ok() && enter(client("one"), Class::Watch).is_ok());
         assert!(
             enter(client("third"), Class::Acquire).is_err() && enter(Tenant::Own, Class::Acquire).is_ok()
         );

@@ -63,9 +63,9 @@ impl ReservedCapacity {
         request: &Request,
         within: Duration,
     ) -> Result<(Place<'_>, Duration), RequestError> {
-        let is_watch = matches!(request, Request::Watch { .. });
-        let needed = match Class::of(request) {
-            _ if is_watch => slice::from_ref(&self.all_watches),
+        let class = Class::of(request);
+        let needed = match class {
+            Class::Watch => slice::from_ref(&self.all_watches),
             Class::Wait => &self.shared,
             Class::Acquire | Class::Query => &self.shared[1..],
             Class::Ending => &self.shared[2..],
@@ -88,7 +88,7 @@ impl ReservedCapacity {
         }
 
         let mut connection = ConnectionClass::Request;
-        if is_watch {
+        if class == Class::Watch {
             match self.first_watches.try_acquire() {
                 Ok(permit) => permits[1] = Some(permit),
                 Err(_) => connection = ConnectionClass::OF_FURTHER_WATCHES,

@@ -125,12 +125,12 @@ pub struct Quotas {
     ///
     /// Hazard: all connections through a proxy come from the same host.
     pub handshakes_per_host: usize,
-    /// All client requests that the agent is working on, or that wait for their turn. Default 65,536. Each acquire that waits and each
-    /// watch is such a request. Renewals and releases count separately, so they always find room.
+    /// All client requests that the agent is working on, or that wait for their turn. Default 65,536. Each acquire that waits is such a
+    /// request. Renewals, releases and watches each count separately, so they never take each other's room.
     ///
     /// The agent works on a 128th of this number of acquires at a time, but on at least 64.
     pub requests: usize,
-    /// The same for the clients with one name. Default 1,024, which one connection can use up.
+    /// The same for the clients with one name. Default 1,024, which one client can use up.
     pub requests_per_peer: usize,
     /// All client requests of more than 2 KiB that are arriving, or that the agent is working on, in bytes. Default 256 MiB.
     pub large_request_bytes: usize,

@@ -15,8 +15,8 @@ Arguments:
 
 - A duration is in seconds, or a `timedelta`. A timeout of `math.inf` is no limit.
 - Addresses are a list, or a string with commas or spaces between them.
-- A path is a string or an `os.PathLike`. A leading `~` is the home directory, unless the path exists as it is written.
-  A relative path keeps its meaning after `os.chdir`. In `data_dir`, as in the CLI, `$NAME` is expanded, too.
+- A path is a string or an `os.PathLike`. As in the CLI, a leading `~` and `$NAME` are expanded, unless the path exists
+  as it is written. A relative path keeps its meaning after `os.chdir`.
 - Names are compared byte for byte. Outer spaces, invisible characters and a decomposed form get a warning in the log.
 
 Concurrency:

@@ -177,14 +177,6 @@ impl Consensus {
         membership.voter_ids().filter(is_in_memory).count() > membership.voter_ids().count() / 2
     }
 
-    /// Whether most voters have a data directory. Only then is the lease table sure to outlast a restart of all agents.
-    pub(crate) fn has_durable_majority(&self) -> bool {
-        let metrics = self.metrics.borrow_watched();
-        let membership = metrics.membership_config.membership();
-        let is_durable = |node: &NodeId| membership.get_node(node).is_some_and(|member| !member.in_memory);
-        membership.voter_ids().filter(is_durable).count() > membership.voter_ids().count() / 2
-    }
-
     /// The replication to each other member, and this node's own last log index. The map is empty on a follower.
     pub(crate) fn replication(&self) -> (BTreeMap<NodeId, Replication>, u64) {
         let metrics = self.metrics.borrow_watched();

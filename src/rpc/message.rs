@@ -217,12 +217,10 @@ impl BatchedRequest {
         set.is_none() && metadata.len() <= BATCHED_METADATA_BYTES_MAX
     }
 
-    /// `None` if the request can't be in a batch. That of a tick can't, because each copy says how late it is.
+    /// `None` if the request can't be in a batch.
     pub(crate) fn new(request: &Request) -> Option<Self> {
         match request {
-            Request::Acquire(acquire)
-                if Self::fits(acquire.set.as_ref(), &acquire.metadata) && !acquire.has_tick() =>
-            {
+            Request::Acquire(acquire) if Self::fits(acquire.set.as_ref(), &acquire.metadata) => {
                 Some(Self::Acquire(acquire.clone()))
             }
             &Request::Release { lease_id, exit_code } => Some(Self::Release { lease_id, exit_code }),

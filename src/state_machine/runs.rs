@@ -4,7 +4,7 @@
 //! ends, the table remembers the run, and refuses each acquire that comes too early for the next one.
 //!
 //! If the acquire also names a slot, `slots.rs` decides what is too early. The next two sections are for the other acquires:
-//! those in old logs, and those of the clients of release 0.2.0. Never change a result of theirs.
+//! those in old logs. Never change a result of theirs.
 //!
 //! # Ticks decide, not the starts of runs
 //!

@@ -28,7 +28,7 @@
 //!
 //! # Ticks
 //!
-//! Clients of release 0.2.0 name a period and a tick instead (`runs.rs`). Both kinds can run one job during a rollout: the run of a slot
+//! Old logs name a period and a tick instead (`runs.rs`). One job can have runs of both kinds: the run of a slot
 //! counts as a tick at its start, and a tick spends the slot that is current a tenth of a period later.
 
 use std::{cmp::Reverse, collections::BinaryHeap, fmt};

@@ -22,11 +22,6 @@ use crate::{
     },
 };
 
-/// The refusal of a job without a slot that accepts no repeats. Only clients of release 0.2.0 get it, which know that option.
-const FORGETS_RUNS: &str = "a restart of the agents could make this job run twice in a period: most voters have no data \
-    directory, so the cluster can forget its runs; give the agents data directories (`data_dir`, --data-dir), or accept \
-    a repeated run (`accept_repeats`, --accept-repeats)";
-
 /// See the module's documentation.
 pub(crate) struct LeaderHandler {
     timing: Timing,
@@ -190,9 +185,6 @@ impl LeaderHandler {
         }
 
         let Command::Acquire(acquire) = command else { return Ok(()) };
-        if acquire.needs_durable_voters && !self.consensus.has_durable_majority() {
-            return Err(RequestError::Refused(FORGETS_RUNS.into()));
-        }
         if *allowed_ttl_ms == Some(acquire.ttl_ms) {
             return Ok(());
         }

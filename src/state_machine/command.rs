@@ -294,7 +294,7 @@ pub(crate) struct Acquire {
     /// [removes](Command::for_version) it while a member doesn't know it.
     #[serde(with = "Since::<SETS_VERSION>")]
     pub program: Option<AgentName>,
-    /// For a job without a slot that accepts no repeats: the leader refuses it if a restart can make the cluster forget its runs.
+    /// Only in old logs, and without effect.
     #[serde(with = "Since::<EXACT_RUNS_VERSION>")]
     pub needs_durable_voters: bool,
     /// For a job: the lease id of the caller's last attempt, under which it has not run the job; see `runs.rs`. The

@@ -1,5 +1,7 @@
 //! The record of each run says what the run did, through deploys, crashes and partitions (rule L13).
 
+#![expect(clippy::disallowed_methods, reason = "this workload is ordinary tokio code")]
+
 use std::{
     sync::{
         Arc,

@@ -130,7 +130,7 @@ async fn check_work(sim: &Sim, terms: &Terms) -> Result<(), String> {
 
 /// The seed also chooses the storage, and whether the agents have a list or a name that DNS serves late.
 pub(crate) fn run(seed: u64, bug: Option<InjectedBug>) -> Result<(), String> {
-    let has_dns = seed % 2 == 0;
+    let has_dns = seed.is_multiple_of(2);
     let script = async |sim: Sim| {
         if has_dns {
             sim.nemesis(NemesisOp::Dns(DnsConditions { age_max: 5 * S, ..DnsConditions::default() }));

@@ -135,10 +135,17 @@ class Fleet:
             done = subprocess.run(command, env=variables, capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
             if done.returncode == 0:
                 return done
-            self.output.note(f"`leasehold {arguments[0]}` has failed: {done.stdout}{done.stderr}")
+            self.output.note(f"`leasehold {arguments[0]}` has failed: {done.stderr.strip()}")
+            # The handshakes of each attempt take processor time from the agents.
+            time.sleep(1)
             return None
 
         return wait_for(f"`leasehold {arguments[0]}`", lambda: self.network.hosts[OUTSIDE].call(run)).stdout
+
+    def wait_for_voters(self) -> None:
+        """After that, any replica may stop. With this short a wait, the command asks the agents only once."""
+        if not self.has_clients:
+            self.ask("status", "--wait=1ms")
 
     def hostnames(self, name: str, *lists: str) -> set[str]:
         """The hosts in these lists of `leasehold holder`: `held_by` and `queue`."""
@@ -147,7 +154,7 @@ class Fleet:
 
     def wait_for_expiry(self, replica: Container) -> None:
         def has_expired(name: str) -> bool:
-            time.sleep(0.5)
+            time.sleep(1)
             return replica.hostname not in self.hostnames(name, "held_by", "queue")
 
         for name in (self.program.loop, "report"):

@@ -89,10 +89,11 @@ def take_over_in_turn(fleet: Fleet, random: Random, expect_other_work) -> Contai
     """Replaces the replica that works, until each of the first ones has worked. Returns the last of them."""
     idle = set(fleet.replicas.values())
     holder = expect_loops(fleet)
+    fleet.wait_for_voters()
+
     # The queue is first in, first out. But a starved holder loses its lease, and its turn.
     for _ in range(3 * len(HOSTS)):
         expect_other_work(fleet)
-        fleet.ask("status", "--wait=2m")
         idle.discard(holder)
         if not idle:
             return holder
@@ -104,7 +105,7 @@ def take_over_in_turn(fleet: Fleet, random: Random, expect_other_work) -> Contai
         expect_loops(fleet)
 
         fleet.start(stopped.host)
-        fleet.ask("status", "--wait=2m")
+        fleet.wait_for_voters()
         holder = expect_loops(fleet)
     pytest.fail(f"{[replica.name for replica in idle]} never took over")
 
@@ -169,7 +170,7 @@ def stop_in_blocking_step(fleet: Fleet, exit_code: int) -> Container:
     """The process must end before its successor begins. Returns it."""
     start_at_once(fleet)
     holder = expect_loops(fleet)
-    fleet.ask("status", "--wait=2m")
+    fleet.wait_for_voters()
 
     fleet.stop(holder.host, SIGTERM, exit_code)
     fleet.wait_for_expiry(holder)

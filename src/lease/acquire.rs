@@ -371,7 +371,7 @@ impl LeaseRequest {
     /// Default: no delay. Maximum: 24 h. Only for exclusive leases. A lease that is released while it is valid has no delay.
     /// A lost lease has it, even if the program releases or drops it. After a change of leader, the delay starts again.
     ///
-    /// The last holder waits, too. It is only exempt while the cluster has a member of release 0.2.0.
+    /// The last holder waits, too. It is only exempt until the cluster has format 7.
     pub fn lock_delay(mut self, span: Duration) -> Self {
         self.lock_delay = span;
         self.policy.release.expires_if_lost = !span.is_zero();

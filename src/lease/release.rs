@@ -2,6 +2,8 @@
 
 use std::sync::atomic::Ordering;
 
+use tokio::sync::oneshot;
+
 use super::{
     DROPPED_WORK, Lease, NO_EXIT_CODE, RELEASE_TIMEOUT, Released,
     command_queue::{Command, Reply},
@@ -79,9 +81,11 @@ impl Lease {
             .inspect_err(|_| self.needs_release.store(true, Ordering::Release))
     }
 
-    /// Gives up a grant under which no work has begun. Unlike a release, that spends no slot of a job. Only for the Python package.
+    /// Gives up a grant under which no work has begun. Unlike a release, that spends no slot of a job. The result resolves when the
+    /// cluster has answered, and needn't be awaited. Only for the Python package.
     #[doc(hidden)]
-    pub fn cancel_grant(&self) {
+    pub fn cancel_grant(&self) -> BoxFuture<'static, ()> {
+        let (is_under_way, answered) = oneshot::channel::<()>();
         self.state.disarm();
         // Before the request is sent (rule L1).
         self.state.end(LossReason::Released);
@@ -91,9 +95,11 @@ impl Lease {
             self.context.requester.spawn(Box::pin(async move {
                 // Without an answer, the lease expires.
                 cancel.send(&*requester, RELEASE_TIMEOUT).await;
+                drop(is_under_way);
             }));
             self.context.renewer.remove(&self.grant.id);
         }
+        Box::pin(async { drop(answered.await) })
     }
 
     /// See [`release`](Self::release).

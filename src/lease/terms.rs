@@ -174,6 +174,15 @@ impl Terms {
         }
     }
 
+    /// For a lease that was [cancelled](Lease::cancel_grant) before its work began. A job asks for its slot again.
+    pub fn forget_grant(&mut self) {
+        self.lease = None;
+        #[cfg(feature = "cron")]
+        if let Some(slots) = &mut self.slots {
+            slots.reopen_slot();
+        }
+    }
+
     /// Notes the end of a term. Returns the pause before the next request.
     pub fn end(&mut self, end: TermEnd) -> Duration {
         let lasted = self.term.map_or(Duration::ZERO, Stopwatch::elapsed);

@@ -254,6 +254,9 @@ impl Lease {
                     if let Some(progress) = self.progress() {
                         lease.follow_progress(progress);
                     }
+                    if self.state.has_work() {
+                        lease.begin_work();
+                    }
                     return TransferError::NoSuchWaiter { name, to, lease: Box::new(lease) };
                 }
                 self.release_in_background(before);

@@ -227,7 +227,7 @@ impl Command {
     pub(crate) fn for_version(mut self, version: u8) -> Self {
         match &mut self {
             Self::Acquire(acquire) => {
-                // Only the leader reads it.
+                // No entry has it.
                 acquire.needs_durable_voters = false;
 
                 if version < TICKS_VERSION {
@@ -294,7 +294,7 @@ pub(crate) struct Acquire {
     /// [removes](Command::for_version) it while a member doesn't know it.
     #[serde(with = "Since::<SETS_VERSION>")]
     pub program: Option<AgentName>,
-    /// Only in old logs, and without effect.
+    /// Without effect. It keeps its place in the format.
     #[serde(with = "Since::<EXACT_RUNS_VERSION>")]
     pub needs_durable_voters: bool,
     /// For a job: the lease id of the caller's last attempt, under which it has not run the job; see `runs.rs`. The

@@ -121,6 +121,8 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
+#[cfg(feature = "cron")]
+pub(crate) use self::slots::is_far_ahead;
 pub use self::{
     command::TransferTo,
     event::{EndReason, ExpiryCause, Revocation},

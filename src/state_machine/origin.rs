@@ -13,8 +13,8 @@ pub(crate) const ORIGIN_VERSION: u8 = 6;
 pub(crate) struct Origin {
     /// Whether the cluster was formed with this version or a later one (`src/agent/fleet/ttl_limit.rs`).
     pub(crate) has_default_limit: bool,
-    /// Whether it has had a member in memory that could vote. Only release 0.2.0 reads this, whose replicas must be
-    /// equal to ours.
+    /// Whether it has had a member in memory that could vote. Nothing reads this, but the replicas of release 0.3.0 store
+    /// it, and must be equal to ours.
     pub(crate) has_had_memory: bool,
     /// The table may lack the runs of the slots that began up to this time (`slots.rs`).
     #[serde(with = "Since::<SLOTS_VERSION>")]

@@ -168,7 +168,7 @@ impl Run {
     }
 }
 
-fn is_far_ahead(unix_ms: u64, now_unix_ms: u64) -> bool {
+pub(crate) fn is_far_ahead(unix_ms: u64, now_unix_ms: u64) -> bool {
     unix_ms.saturating_sub(now_unix_ms) > AHEAD_MS_MAX
 }
 

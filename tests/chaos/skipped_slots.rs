@@ -155,3 +155,19 @@ fn first_start_of_a_cluster_logs_one_line_for_each_loop_and_a_later_miss_another
     };
     Sim::builder().agents(HOSTS).discover(HOSTS).in_memory().start_no_agents().run(script).unwrap();
 }
+
+#[test]
+fn job_that_has_never_run_goes_on_logging_its_misses() {
+    let log = RecordedLog::start();
+    let script = async |sim: Sim| {
+        let (agent, runs) = (sim.ready(0).await, Runs::default());
+        let _pause = agent.acquire("report").await.unwrap();
+        start_loop(&sim, 0, &agent, "*/2 * * * * *", &runs).await;
+
+        sim.sleep(90 * S).await;
+        log.take("has missed");
+        sim.sleep(9 * S).await;
+        assert!(log.take("has missed").len() >= 4);
+    };
+    Sim::builder().agents(1).run(script).unwrap();
+}

@@ -286,10 +286,8 @@ impl Lease {
     }
 
     /// For a grant that the program has not got.
-    pub(crate) fn cancel_grant(self) {
-        if let Ok(shared) = self.shared.get() {
-            shared.lease().cancel_grant();
-        }
+    pub(crate) fn cancel_grant(self) -> Option<impl Future<Output = ()>> {
+        Some(self.shared.get().ok()?.lease().cancel_grant())
     }
 
     pub(crate) fn is_job(&self) -> bool {
@@ -368,17 +366,22 @@ impl Lease {
     }
 
     /// As `release`. But while threads of the block run, it only stops the lease, and returns at once. The name and the watchdog
-    /// stay until those threads have ended; without a failure, for at most `patience` seconds.
-    fn end_block(&self, py: Python<'_>, exit_code: Option<i32>, patience: f64) -> PyResult<Call> {
+    /// stay until those threads have ended; unless the block `has_raised`, for at most `patience` seconds.
+    fn end_block(
+        &self,
+        py: Python<'_>,
+        exit_code: Option<i32>,
+        has_raised: bool,
+        patience: f64,
+    ) -> PyResult<Call> {
         let shared = self.shared(py)?.clone();
         let patience = duration(patience)?;
         if !shared.has_threads() || shared.is_given_up.swap(true, Ordering::AcqRel) {
             return self.release(py, exit_code);
         }
 
-        let has_raised = is_failure(exit_code);
         let outcome = shared.check();
-        let exit_code = if outcome.is_err() && !has_raised { FAILED } else { exit_code };
+        let exit_code = if outcome.is_err() && !is_failure(exit_code) { FAILED } else { exit_code };
         let reason = shared.lease().check().map_or_else(|lost| lost.reason, |()| LossReason::Released);
         let _was_stopped = shared.stopped.set(reason);
         shared.is_kept_for_threads.store(true, Ordering::Release);

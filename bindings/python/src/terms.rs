@@ -73,6 +73,7 @@ async fn cancel_unless_taken(shared: Weak<Shared>, mut has_term: watch::Receiver
     let is_late = tokio::time::timeout(ttl, has_term.changed()).await.is_err();
     if is_late
         && let Some(shared) = shared.upgrade()
+        && let Ok(mut terms) = shared.stream.source.try_lock()
         && let Some(lease) = shared.stream.take()
     {
         tracing::warn!(
@@ -81,7 +82,12 @@ async fn cancel_unless_taken(shared: Weak<Shared>, mut has_term: watch::Receiver
              event loop",
             shared.names.first()
         );
-        lease.cancel_grant();
+
+        // The lock holds the next request back, which would otherwise take this grant for a run.
+        terms.forget_grant();
+        if let Some(answered) = lease.cancel_grant() {
+            answered.await;
+        }
     }
 }
 
@@ -130,7 +136,7 @@ impl Terms {
     /// Gives up a lease that is ready.
     fn cancel_grant(&self) -> PyResult<()> {
         if let Some(lease) = self.shared()?.stream.take() {
-            lease.cancel_grant();
+            drop(lease.cancel_grant());
         }
         Ok(())
     }

@@ -333,6 +333,24 @@ def test_call_that_outlasts_a_normal_end_lets_the_lease_expire_without_a_kill(cl
     assert code == 0 and "is left to expire, because an executor call" in errors
 
 
+def test_call_keeps_the_name_of_a_cancelled_term_without_a_limit(client, other, name, write, monkeypatch, caplog):
+    monkeypatch.setattr(_block_threads, "PATIENCE_SECONDS", 0.01)
+
+    async def main():
+        client.singleton(name, lambda _: directly(write), ttl=LONG, grace_period=0.01)
+        await write.begun()
+        token = other.holder(name).token
+
+        closing = asyncio.create_task(client.aclose())
+        while "because an executor call" not in caplog.text:
+            await asyncio.sleep(0.01)
+        assert "stays held" in caplog.text and other.holder(name).token == token
+        write.may_end.set()
+        await closing
+
+    asyncio.run(main())
+
+
 def test_call_keeps_the_name_of_a_failed_block_without_a_limit(client, other, name, write, monkeypatch, caplog):
     monkeypatch.setattr(_block_threads, "PATIENCE_SECONDS", 0.01)
 

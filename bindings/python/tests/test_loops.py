@@ -315,9 +315,10 @@ def test_exit_gives_the_work_its_grace_period_while_executors_run(run, start):
     assert program.end() == (0, "")
 
 
-def test_loops_go_on_while_a_thread_outlives_the_main_thread(run):
+@pytest.mark.parametrize("start", ["main()", "multiprocessing.get_context('fork').Process(target=main).start()"])
+def test_loops_go_on_while_a_thread_outlives_the_main_thread(run, start):
     program = run(
-        """
+        f"""
         terms = threading.Semaphore(0)
 
         def serve():
@@ -326,8 +327,11 @@ def test_loops_go_on_while_a_thread_outlives_the_main_thread(run):
                 terms.acquire()
             print("served", flush=True)
 
-        leasehold.connect(addresses).singleton(name, lambda lease: terms.release())
-        threading.Thread(target=serve).start()
+        def main():
+            leasehold.connect(addresses).singleton(name, lambda lease: terms.release())
+            threading.Thread(target=serve).start()
+
+        {start}
         """,
         first=QUIET,
     )

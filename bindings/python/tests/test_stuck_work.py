@@ -119,6 +119,38 @@ def test_blocked_event_loop_gives_a_grant_back_and_keeps_what_it_has_begun(clien
     asyncio.run(main())
 
 
+def test_slot_that_a_blocked_event_loop_gives_back_runs_afterwards(client, other, name, caplog):
+    async def main():
+        begun = asyncio.Queue()
+
+        async def work(lease):
+            begun.put_nowait(lease.slot)
+
+        # A loop catches up only with a slot that follows a run, or repeats a failed one.
+        failing = await other.lock(name, cron="@yearly", timezone="UTC", ttl=LONG).aacquire()
+        client.singleton(name, work, cron="@yearly", timezone="UTC", retry_failed=True, ttl=3)
+        await asyncio.to_thread(wait_for_waiters, other, name, 1)
+
+        # This blocks the event loop.
+        failing.release(1)
+        wait_until(lambda: "has not begun within" in caplog.text)
+        assert await asyncio.wait_for(begun.get(), PATIENCE) == failing.slot
+
+    asyncio.run(main())
+
+
+def test_first_term_of_a_lambda_ends_if_its_event_loop_is_blocked(client, other, name, caplog):
+    async def main():
+        begun = asyncio.Queue()
+        client.singleton(name, lambda lease: begun.put(lease), ttl=3)
+
+        # This blocks the event loop.
+        wait_until(lambda: "is blocked" in caplog.text and other.holder(name) is None)
+        assert (await begun.get()).name == name
+
+    asyncio.run(main())
+
+
 def test_blocked_event_loop_takes_no_new_shard_and_keeps_its_own(client, other, name, caplog):
     async def main():
         begun = asyncio.Queue()

@@ -50,5 +50,5 @@ pub(crate) fn check(
 fn refusal(setting: &str) -> CliError {
     CliError::usage(format!("LEASEHOLD_LOCAL and {setting} can't be used together"))
         .because("the leases of this machine exclude nobody in another cluster")
-        .help("to use that cluster, unset LEASEHOLD_LOCAL; for a command on this machine alone, give --local")
+        .help("to use that cluster, unset LEASEHOLD_LOCAL; for a command other than `agent` on this machine alone, give --local")
 }

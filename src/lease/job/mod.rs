@@ -211,10 +211,22 @@ impl Lease {
     }
 
     fn in_slot(mut self, schedule: &Schedule, slot: Slot) -> Self {
+        warn_of_overrun(&self, slot);
         let slot = schedule.in_zone(slot.start_unix_ms);
         self.run = Some(Box::new(Run { slot, has_seen_recall: AtomicBool::new(false) }));
         self
     }
+}
+
+/// Logs it at the end of the slot if the run still holds its lease. Nothing else would, if only this process has the job.
+#[cfg(feature = "cron")]
+fn warn_of_overrun(lease: &Lease, slot: Slot) {
+    let (name, state) = (lease.name().clone(), lease.state().clone());
+    lease.context.requester.spawn_abortable(Box::pin(async move {
+        if let Either::Second(()) = runtime::select2(state.lost(), sleep_until(slot.end_unix_ms)).await {
+            tracing::warn!("the run of {name:?} has outlasted {slot}; no later slot runs until it ends");
+        }
+    }));
 }
 
 /// Waits until this machine's wall clock shows the time.

@@ -79,7 +79,7 @@ impl Schedule {
         Err(ScheduleError::ZoneNeeded { expression: self.expression.clone(), host_zone: host_zone::name() })
     }
 
-    /// Whether it has every hour of every day. Then each start has a slot of its own, in any zone.
+    /// Whether it has every hour of every day. Then its times are the same in all zones that differ by whole hours.
     fn has_every_hour(&self) -> bool {
         let pattern = &self.cron.pattern;
         let fields =

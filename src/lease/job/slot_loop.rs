@@ -10,12 +10,12 @@ use std::{fmt::Display, mem::DropGuard, time::Duration};
 
 use chrono::SecondsFormat;
 
-use super::{CLOCK_POLL, Schedule, sleep_until};
+use super::{CLOCK_POLL, Schedule};
 use crate::{
     error::AcquireError,
     lease::{Lease, LeaseRequest, TermEnd, terms::RETRY_PAUSE},
     runtime::{self, Either, LoopState, clock},
-    state_machine::{MissReason, RunInfo, Slot, SlotRequest, time_of},
+    state_machine::{MissReason, RunInfo, Slot, SlotRequest, is_far_ahead, time_of},
     types::Name,
 };
 
@@ -34,6 +34,8 @@ pub(in crate::lease) struct SlotLoop {
     /// The pause before that slot is asked for again, if its run here has not succeeded and may be repeated.
     retry_after: Option<Duration>,
     phase: Phase,
+    /// Until when the cluster may be in its bootstrap wait.
+    may_be_new_until_unix_ms: u64,
 }
 
 /// A new cluster grants nothing for a while, so the first start of a job misses slots without any fault. They get one line together.
@@ -63,8 +65,19 @@ impl SlotLoop {
         let last_slot = last_run.as_ref().and_then(|run| run.slot);
         let settled_unix_ms = last_slot.map_or(first.start_unix_ms, |slot| slot.end_unix_ms);
         let phase = if last_run.is_none() { Phase::FirstStart } else { Phase::Regular };
-        let mut slots =
-            Self { schedule, name, began_unix_ms, settled_unix_ms, last: None, retry_after: None, phase };
+        let timing = request.context.requester.timing();
+        let may_be_new_until_unix_ms =
+            clock::wall_unix_ms() + timing.ttl_max_default.max(timing.ttl).as_millis() as u64;
+        let mut slots = Self {
+            schedule,
+            name,
+            began_unix_ms,
+            settled_unix_ms,
+            last: None,
+            retry_after: None,
+            phase,
+            may_be_new_until_unix_ms,
+        };
 
         // The answer may have taken longer than the slot, and then there is nothing to catch up with.
         if clock::wall_unix_ms() < first.end_unix_ms
@@ -114,7 +127,6 @@ impl SlotLoop {
                 Ok(lease) => {
                     self.phase = Phase::Regular;
                     self.settle(slot);
-                    warn_of_overrun(&lease, slot);
                     return Ok(Some(lease.in_slot(&self.schedule, slot)));
                 }
                 Err(AcquireError::AlreadyRan { name, run }) => {
@@ -126,7 +138,7 @@ impl SlotLoop {
                 }
                 Err(ref error @ AcquireError::SlotMissed { ref reason, .. }) => {
                     self.log_miss(error);
-                    if !may_be_before_first_grant(slot, reason) {
+                    if !self.may_be_before_first_grant(slot, reason) {
                         self.phase = Phase::Regular;
                     }
                     self.settle(slot);
@@ -149,6 +161,13 @@ impl SlotLoop {
             TermEnd::Recalled => tracing::warn!("the run of {name:?} in {slot} was interrupted"),
         }
         self.retry_after = Some(pause);
+    }
+
+    /// The slot of the last grant has not run after all.
+    pub(in crate::lease) fn reopen_slot(&mut self) {
+        if let Some(slot) = self.last.take() {
+            self.settled_unix_ms = slot.start_unix_ms;
+        }
     }
 
     /// Waits until the last slot is over, or may be repeated.
@@ -188,6 +207,15 @@ impl SlotLoop {
         self.settled_unix_ms = slot.start_unix_ms;
     }
 
+    /// Whether the next slot may be missed as well, only because the cluster is new.
+    fn may_be_before_first_grant(&self, slot: Slot, reason: &MissReason) -> bool {
+        match reason {
+            MissReason::Ended => slot.start_unix_ms < self.may_be_new_until_unix_ms,
+            MissReason::BeforeCluster { horizon } => slot.end() <= *horizon,
+            _ => false,
+        }
+    }
+
     fn log_miss(&mut self, message: impl Display) {
         if self.phase == Phase::FirstStartLogged {
             return tracing::debug!("{message}");
@@ -221,31 +249,18 @@ fn reason_to_skip(slot: Slot, last_run: RunInfo) -> Option<MissReason> {
     if slot.start_unix_ms >= last.end_unix_ms || last_run.is_for(&slot) {
         return None;
     }
+
+    // A wrong clock has named that slot, so the cluster disregards the run.
+    if is_far_ahead(last.start_unix_ms, clock::wall_unix_ms()) {
+        return None;
+    }
+
     let run = Box::new(last_run);
     Some(if last.schedule == slot.schedule {
         MissReason::LaterSlot(run)
     } else {
         MissReason::OtherSchedule(run)
     })
-}
-
-/// Whether the next slot may be missed as well, only because the cluster is new.
-fn may_be_before_first_grant(slot: Slot, reason: &MissReason) -> bool {
-    match reason {
-        MissReason::Ended => true,
-        MissReason::BeforeCluster { horizon } => slot.end() <= *horizon,
-        _ => false,
-    }
-}
-
-/// Logs it at the end of the slot if the run still holds its lease. The loop itself says nothing until the run has ended.
-fn warn_of_overrun(lease: &Lease, slot: Slot) {
-    let (name, state) = (lease.name().clone(), lease.state().clone());
-    lease.context.requester.spawn_abortable(Box::pin(async move {
-        if let Either::Second(()) = runtime::select2(state.lost(), sleep_until(slot.end_unix_ms)).await {
-            tracing::warn!("the run of {name:?} has outlasted {slot}; no later slot runs until it ends");
-        }
-    }));
 }
 
 /// Waits while this machine's wall clock is in the slot. So a clock that was ahead doesn't stall the loop when it is set back.

@@ -275,9 +275,12 @@ class Lease:
         self._native.begin_block(owner.ids())
         _block_threads.follow(self)
 
-    def _release_block(self, exit_code: int | None) -> _native.Call[None]:
-        """Begins the release, or leaves it to the end of the block's executor calls."""
-        return self._native.end_block(exit_code, _block_threads.PATIENCE_SECONDS)
+    def _release_block(self, exit_code: int | None, *, is_cut_short: bool = False) -> _native.Call[None]:
+        """Begins the release, or leaves it to the end of the block's executor calls.
+
+        `is_cut_short` says that a stop or a loss has raised in the block, which gives no exit code.
+        """
+        return self._native.end_block(exit_code, is_cut_short or bool(exit_code), _block_threads.PATIENCE_SECONDS)
 
     def _end_block(
         self, kind: type[BaseException] | None, error: BaseException | None, release: _native.Call[None] | None

@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import math
 import threading
+import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -53,6 +55,20 @@ def check_work(work: object) -> None:
 
 def _is_async(work: Work) -> bool:
     return inspect.iscoroutinefunction(work) or inspect.iscoroutinefunction(type(work).__call__)
+
+
+def _stays_blocked(loop: asyncio.AbstractEventLoop | None, seconds: float) -> bool:
+    """Waits until the event loop has run a callback, or has ended. True if that takes longer than this time."""
+    if loop is None:
+        return False
+
+    has_run, deadline = threading.Event(), time.monotonic() + seconds
+    with suppress(RuntimeError):  # It is closed.
+        loop.call_soon_threadsafe(has_run.set)
+    while loop.is_running() and not has_run.wait(_LOOK_SECONDS):
+        if time.monotonic() > deadline:
+            return True
+    return False
 
 
 class Singleton(_Stream[Lease]):
@@ -141,28 +157,25 @@ class Loop:
         term = None
         with self._reporting_refusal():
             goes_on = _events.wait(call)
-            self._wait_for_last_event_loop()
+            # Work that has returned an awaitable will do so again, so it takes no lease while that can't begin.
+            _stays_blocked(self._last_event_loop, math.inf)
             term = self._begin_term(call, goes_on=goes_on)
             self._ask()
         if term is not None:
             threading.current_thread().name = term.lease.name
             term.run(self._work, self._hand_over)
 
-    def _wait_for_last_event_loop(self) -> None:
-        """Work that has returned an awaitable will do so again, so it takes no lease while that event loop is blocked."""
-        if (loop := self._last_event_loop) is None:
-            return
-
-        has_run = threading.Event()
-        with suppress(RuntimeError):  # It is closed.
-            loop.call_soon_threadsafe(has_run.set)
-        while loop.is_running() and not has_run.wait(_LOOK_SECONDS):
-            pass
-
     def _hand_over(self, term: Term, awaitable: Awaitable[object]) -> None:
         def start(loop: asyncio.AbstractEventLoop) -> None:
             self._last_event_loop = loop
             term.start_on(loop, lambda: awaitable)
+
+        # Otherwise the name would stay held for ever, under work that has never begun.
+        if _stays_blocked(self._event_loop, term.lease.ttl):
+            self._last_event_loop = self._event_loop
+            if inspect.iscoroutine(awaitable):
+                awaitable.close()
+            raise TimeoutError("the event loop that must await the work is blocked; find the call that blocks it")
 
         if self._event_loop is not None and self._event_loop.is_running():
             start(self._event_loop)

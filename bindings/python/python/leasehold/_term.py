@@ -87,7 +87,7 @@ class Term:
             # A task that is cancelled from outside, as at the end of `asyncio.run`, has no fault to report.
             was_cancelled = isinstance(error, asyncio.CancelledError) and is_cancelling()
             if guard.end() and isinstance(error, asyncio.CancelledError):
-                self._end_after(None)
+                self._end(has_error=False, is_cut_short=True)
             elif was_cancelled or isinstance(error, GeneratorExit):
                 self._end(has_error=True)
             elif ends_program(error):
@@ -115,9 +115,9 @@ class Term:
                 what = "was cancelled, or has awaited a cancelled task" if is_cancellation else "has failed"
                 _logger.error("the work under %r %s", self.lease.name, what, exc_info=error)
         finally:
-            self._end(has_error=has_error)
+            self._end(has_error=has_error, is_cut_short=is_own_loss)
 
-    def _end(self, *, has_error: bool, is_stranded: bool = False) -> None:
+    def _end(self, *, has_error: bool, is_cut_short: bool = False, is_stranded: bool = False) -> None:
         """Begins the release, and doesn't wait. A task that `is_stranded` in a closed event loop has closed nothing."""
         if self._pid != os.getpid() or not self._ending.acquire(blocking=False):
             return
@@ -128,7 +128,7 @@ class Term:
         if is_stranded:
             self.lease._native.abandon()
         else:
-            self.lease._release_block(end.exit_code)
+            self.lease._release_block(end.exit_code, is_cut_short=is_cut_short)
 
         # The process may exit as soon as the term has ended, so that comes last.
         self._on_end(self, end)

@@ -207,7 +207,7 @@ def record_local(stack: ExitStack, folder: Path, program: Path, archive: Path) -
 
     server = Process(stack, folder / "server", program, "local-server", directory)
     wait_for("the server", (directory / "endpoint").exists)
-    output("run", "job", "--cron", "@yearly", "--", "true")
+    output("run", "job", "--cron", "@yearly", "--timezone", "UTC", "--", "true")
     holder = Process(stack, folder / "holder", program, "run", "held", "--ttl", "24h", *HOLD, variables=variables)
     holder.wait_for_output("\n")
     reports = {

@@ -13,7 +13,7 @@ import leasehold
 import pytest
 from asgiref.sync import sync_to_async
 from conftest import LONG, PATIENCE, QUIET, revoke, wait_until, wait_until_free
-from leasehold import _block_threads
+from leasehold import _background, _block_threads
 
 on_linux = pytest.mark.skipif(sys.platform != "linux", reason="the watchdog needs Linux")
 
@@ -335,9 +335,10 @@ def test_call_that_outlasts_a_normal_end_lets_the_lease_expire_without_a_kill(cl
 
 def test_call_keeps_the_name_of_a_cancelled_term_without_a_limit(client, other, name, write, monkeypatch, caplog):
     monkeypatch.setattr(_block_threads, "PATIENCE_SECONDS", 0.01)
+    monkeypatch.setattr(_background, "_GRACE_SECONDS", 0.01)
 
     async def main():
-        client.singleton(name, lambda _: directly(write), ttl=LONG, grace_period=0.01)
+        client.singleton(name, lambda _: directly(write), ttl=LONG)
         await write.begun()
         token = other.holder(name).token
 

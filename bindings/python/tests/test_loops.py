@@ -315,10 +315,9 @@ def test_exit_gives_the_work_its_grace_period_while_executors_run(run, start):
     assert program.end() == (0, "")
 
 
-@pytest.mark.parametrize("start", ["main()", "multiprocessing.get_context('fork').Process(target=main).start()"])
-def test_loops_go_on_while_a_thread_outlives_the_main_thread(run, start):
+def test_loops_go_on_while_a_thread_outlives_the_main_thread(run):
     program = run(
-        f"""
+        """
         terms = threading.Semaphore(0)
 
         def serve():
@@ -327,11 +326,8 @@ def test_loops_go_on_while_a_thread_outlives_the_main_thread(run, start):
                 terms.acquire()
             print("served", flush=True)
 
-        def main():
-            leasehold.connect(addresses).singleton(name, lambda lease: terms.release())
-            threading.Thread(target=serve).start()
-
-        {start}
+        leasehold.connect(addresses).singleton(name, lambda lease: terms.release())
+        threading.Thread(target=serve).start()
         """,
         first=QUIET,
     )

@@ -52,4 +52,4 @@ def _register(stop: Callable[[], None]) -> None:
         threading._register_atexit(stop_unless_program_goes_on)  # type: ignore[attr-defined]
 
         # A child of `multiprocessing` runs its finalizers before either kind of hook.
-        util.Finalize(None, stop_unless_program_goes_on, exitpriority=_BEFORE_POOLS)
+        util.Finalize(None, stop, exitpriority=_BEFORE_POOLS)

@@ -31,7 +31,7 @@ fn messages_have_the_documented_bytes() {
     assert_eq!(
         hex(&encode_hello(&identity(), ConnectionClass::Bulk)),
         golden(&format!(
-            "6c65617365686c64 01 0600 {FORMAT_VERSION:02x}00 2f000000 {fields} 0300 0100 00 0400 0100 61 0500 0100 02"
+            "6c65617365686c64 01 0700 {FORMAT_VERSION:02x}00 2f000000 {fields} 0300 0100 00 0400 0100 61 0500 0100 02"
         ))
     );
     assert_eq!(
@@ -41,7 +41,7 @@ fn messages_have_the_documented_bytes() {
     let rejection = HandshakeRejection { code: RejectionCode::Cluster, text: "no".to_owned() };
     assert_eq!(
         hex(&rejection.encode()),
-        golden(&format!("6c65617365686c64 03 0600 {FORMAT_VERSION:02x}00 04000000 0200 6e6f"))
+        golden(&format!("6c65617365686c64 03 0700 {FORMAT_VERSION:02x}00 04000000 0200 6e6f"))
     );
 }
 
@@ -70,7 +70,7 @@ fn hello_is_rejected_when_no_version_is_common() {
     let (header, body) = split(&bytes);
     let rejection = check_hello(&identity(), &header, body, "").unwrap_err();
     assert_eq!(rejection.code, RejectionCode::Version);
-    let own = format!("6 to {FORMAT_VERSION}");
+    let own = format!("7 to {FORMAT_VERSION}");
     assert!(rejection.text.contains(&own) && rejection.text.contains("70 to 90"), "{rejection}");
     let bytes = HandshakeRejection { code: RejectionCode::Other(77), text: "too\nold".to_owned() }.encode();
     let (header, body) = split(&bytes);
@@ -80,16 +80,16 @@ fn hello_is_rejected_when_no_version_is_common() {
 
 #[test]
 fn last_release_is_accepted_and_older_formats_are_refused_in_both_directions() {
-    for version in 1..=6 {
+    for version in 1..=7 {
         let bytes = encode_hello(&identity(), ConnectionClass::Request);
         let bytes = encode_message(HELLO, &(1..=version.into()), split(&bytes).1);
         let (header, body) = split(&bytes);
         let called = check_hello(&identity(), &header, body, "").map(|it| it.version).map_err(|it| it.code);
-        assert_eq!(called, if version == 6 { Ok(6) } else { Err(RejectionCode::Version) });
+        assert_eq!(called, if version == 7 { Ok(7) } else { Err(RejectionCode::Version) });
 
         let bytes = encode_welcome(&identity(), version);
         let (header, body) = split(&bytes);
-        assert_eq!(check_reply(&identity(), &header, body).is_ok(), version == 6);
+        assert_eq!(check_reply(&identity(), &header, body).is_ok(), version == 7);
     }
 }
 

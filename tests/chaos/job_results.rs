@@ -43,6 +43,9 @@ async fn start_jobs(agent: Agent, finished: Finished) {
         let (request, finished) = (agent.lease(name).cron("*/4 * * * * *").retry_failed(), finished.clone());
         request.singleton(move |lease| work(lease, looks_for_recall, finished.clone())).unwrap();
     }
+
+    // Otherwise the simulation would start the loops again.
+    std::future::pending().await
 }
 
 async fn disturb(sim: &Sim, host: usize) {
@@ -100,6 +103,7 @@ fn each_record_says_what_its_run_did() {
 }
 
 #[test]
+#[ignore = "takes long without optimisation; .ci/full runs it"]
 fn interrupted_run_that_counts_as_a_success_is_found() {
     let is_found = |seed| {
         run(seed, Some(InjectedBug::InterruptedRunSucceeds)).is_err_and(|text| text.starts_with("L13"))

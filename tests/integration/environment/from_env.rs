@@ -156,8 +156,10 @@ async fn wait_for_status(path: &str, token: &str, status: Option<u16>) {
 async fn member_serves_http_with_the_bearer_tokens_in_its_files() {
     const TOKENS: [&str; 2] = ["the-first-bearer-token", "the-second-bearer-token"];
     let (addresses, file) = (free_addresses(2), tempfile::NamedTempFile::new().unwrap());
+    let dir = tempfile::tempdir().unwrap();
     let variables = [
         ("FOUNDER", &*addresses[0]),
+        ("DATA_DIR", dir.path().to_str().unwrap()),
         ("DANGER_HOLDERS_GONE", "true"),
         ("HTTP", &*addresses[1]),
         ("HTTP_READER_TOKEN_FILE", file.path().to_str().unwrap()),

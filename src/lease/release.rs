@@ -28,7 +28,7 @@ impl Lease {
     ///
     /// For a lost lease, it returns [`Released::WasLost`], and waits for the cluster only after a revocation or during a stop. Any other
     /// loss may be due to an outage, so that release is repeated in the background while the agent or client runs. It counts as
-    /// a failed run of a job. Nothing is sent for a lost lease with a [lock delay](LeaseRequest::lock_delay), after
+    /// a failed run of a job. Nothing is sent for a lost lease with a [lock delay](super::LeaseRequest::lock_delay), after
     /// [`leave_to_expire`](Self::leave_to_expire), or after [`LossReason::ClusterLost`]. After [`guard`](Self::guard) has dropped work,
     /// the release waits in the background for the lease's deadline.
     ///

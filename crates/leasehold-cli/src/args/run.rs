@@ -232,6 +232,11 @@ pub(crate) struct RunArgs {
     /// [default: the cluster's]
     #[arg(long, value_parser = parse_duration, value_name = "DURATION", help_heading = LEASE)]
     pub(crate) ttl: Option<Duration>,
+    /// End a command that runs for longer than this
+    ///
+    /// It gets SIGTERM then. After --grace, here 10s by default, the lease is lost, and the command gets SIGKILL [default: no limit]
+    #[arg(long, value_parser = parse_duration, value_name = "DURATION", help_heading = LEASE)]
+    pub(crate) hold_at_most: Option<Duration>,
     /// Share the lease with others that use --shared
     #[arg(long, conflicts_with = "permits", help_heading = LEASE)]
     pub(crate) shared: bool,
@@ -263,7 +268,7 @@ pub(crate) struct RunArgs {
     /// Text for others to see beside that name
     ///
     /// Up to 4 KiB
-    #[arg(long, value_name = "TEXT", help_heading = LEASE)]
+    #[arg(long, value_name = "TEXT", help_heading = LEASE, hide_short_help = true)]
     pub(crate) metadata: Option<String>,
 
     /// Time between SIGTERM and SIGKILL
@@ -271,11 +276,6 @@ pub(crate) struct RunArgs {
     /// It applies when the command must end [default: 3/16 of the ttl, at most 4.5s]
     #[arg(long, value_parser = parse_duration, value_name = "DURATION", help_heading = COMMAND)]
     pub(crate) grace: Option<Duration>,
-    /// End a command that runs for longer than this
-    ///
-    /// It gets SIGTERM then. After --grace, here 10s by default, the lease is lost, and the command gets SIGKILL [default: no limit]
-    #[arg(long, value_parser = parse_duration, value_name = "DURATION", help_heading = COMMAND)]
-    pub(crate) hold_at_most: Option<Duration>,
     /// Fail if it can't have a watchdog
     ///
     /// On Linux, the command has one whenever the system allows it

@@ -26,7 +26,7 @@ use super::{
 use crate::{
     error::{AcquireError, ReadError, ReleaseError},
     expiry::holder::LeaseLost,
-    rpc::{Change, ChangeKind, Filter},
+    rpc::{Change, ChangeKind},
     state_machine::HolderInfo,
     types::{Name, Token, text},
 };
@@ -193,12 +193,10 @@ impl Election {
     }
 
     /// Reports the current leader, then each change of leader, in order. They come from one agent's replica, which
-    /// may be behind.
+    /// may be behind. Observers don't count as watches of the program, and their number has no limit.
     #[must_use]
     pub fn observe(&self) -> Observer {
-        let filter = Filter::Name(self.name.clone());
-        let watch = Watch::new(self.cluster.requester().clone(), filter, 0).with_current_leases();
-        Observer { watch, leader: None }
+        Observer { watch: self.cluster.context.watch_name(&self.name), leader: None }
     }
 }
 

@@ -5,6 +5,8 @@
 //! client can continue at another agent. Agents remember a limited number of changes. A watcher that needs older ones
 //! gets the current leases instead, marked as `lagged`.
 
+mod shared;
+
 use std::{
     collections::VecDeque,
     fmt,
@@ -17,12 +19,16 @@ use std::{
 use futures_util::Stream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use self::shared::{Delivery, SharedWatch, Subscription};
 use super::{LeaseContext, requester::Requester};
 use crate::{
     error::ReadError,
     rpc::{Call, Change, ChangeKind, Filter, RequestError, Response},
     runtime::{self, BoxFuture, lock},
-    types::{NodeId, floor_ms, limits::CLIENT_WATCHES_MAX},
+    types::{
+        Name, NodeId, floor_ms,
+        limits::{CLIENT_WATCHES_MAX, REQUESTS_IN_FLIGHT_MAX},
+    },
 };
 
 /// How long an agent waits for a change before it answers that there is none.
@@ -31,6 +37,8 @@ const POLL: Duration = Duration::from_secs(5);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause after a failure. Some failures are reported at once, and would otherwise cause a busy loop.
 const PAUSE: Duration = Duration::from_millis(200);
+/// How many of the library's watches on single names ask an agent themselves. Most places for watches are the program's.
+const LIBRARY_WATCHES_MAX: usize = REQUESTS_IN_FLIGHT_MAX / 16;
 
 /// A [`Stream`] of changes, in order and without gaps. Made by [`ClusterHandle::watch`](crate::ClusterHandle::watch).
 ///
@@ -64,16 +72,25 @@ pub struct Watch {
     cursor: Cursor,
     /// The request of [`Stream::poll_next`], on a copy of the cursor. The mutex only makes the watch `Sync`.
     request: Mutex<Option<BoxFuture<'static, Cursor>>>,
-    /// Only a program's watch on a client counts against the limit.
+    /// Its share of a limit in [`Watches`].
     _permit: Option<OwnedSemaphorePermit>,
 }
 
-/// Counts the watches that a program has started. A connection has places for a limited number, and more would report late.
-pub(super) struct WatchLimit(Arc<Semaphore>);
+/// Limits the watches of one agent or client. A connection has places for a limited number, and more would report late.
+pub(super) struct Watches {
+    of_program: Arc<Semaphore>,
+    of_library: Arc<Semaphore>,
+    /// For the library's further watches.
+    shared: Arc<Mutex<SharedWatch>>,
+}
 
-impl Default for WatchLimit {
+impl Default for Watches {
     fn default() -> Self {
-        Self(Arc::new(Semaphore::new(CLIENT_WATCHES_MAX)))
+        Self {
+            of_program: Arc::new(Semaphore::new(CLIENT_WATCHES_MAX)),
+            of_library: Arc::new(Semaphore::new(LIBRARY_WATCHES_MAX)),
+            shared: Arc::default(),
+        }
     }
 }
 
@@ -88,11 +105,22 @@ impl LeaseContext {
                      have in common, or close a watch"
                 ),
             };
-            permit = Some(self.watch_limit.0.clone().try_acquire_owned().map_err(too_many)?);
+            permit = Some(self.watches.of_program.clone().try_acquire_owned().map_err(too_many)?);
         }
 
         let index = self.requester.applied_index(within).await?;
         Ok(Watch { _permit: permit, ..Watch::new(self.requester.clone(), filter, index) })
+    }
+
+    /// A watch for the library itself, which is never refused. It reports the current leases first.
+    pub(super) fn watch_name(&self, name: &Name) -> Watch {
+        let mut cursor = Cursor::new(self.requester.clone(), Filter::Name(name.clone()), None);
+        let permit = self.watches.of_library.clone().try_acquire_owned().ok();
+        if permit.is_none() {
+            cursor.subscription =
+                Some(Arc::new(Subscription::new(&self.watches.shared, &self.requester, name)));
+        }
+        Watch { cursor, request: Mutex::default(), _permit: permit }
     }
 }
 
@@ -111,21 +139,13 @@ struct Cursor {
     is_refused: bool,
     /// Whether it was logged since then that no agent with a majority answers.
     is_stale: bool,
+    /// Present if the changes come from the shared watch.
+    subscription: Option<Arc<Subscription>>,
 }
 
 impl Watch {
     pub(crate) fn new(requester: Arc<dyn Requester>, filter: Filter, after: u64) -> Self {
-        let node = requester.node_id();
-        let cursor = Cursor {
-            requester,
-            filter,
-            after: Some(after),
-            node,
-            ready: VecDeque::new(),
-            is_refused: false,
-            is_stale: false,
-        };
-        Self { cursor, request: Mutex::default(), _permit: None }
+        Self { cursor: Cursor::new(requester, filter, Some(after)), request: Mutex::default(), _permit: None }
     }
 
     /// The index after which a new watch reports changes. `None` if it reports the current leases first.
@@ -193,8 +213,36 @@ impl Stream for Watch {
 }
 
 impl Cursor {
+    fn new(requester: Arc<dyn Requester>, filter: Filter, after: Option<u64>) -> Self {
+        let node = requester.node_id();
+        let ready = VecDeque::new();
+        Self { requester, filter, after, node, ready, is_refused: false, is_stale: false, subscription: None }
+    }
+
     /// Waits until a change is ready, or until the agent or client has stopped. Cancel-safe.
     async fn fill(&mut self) {
+        while self.ready.is_empty()
+            && let Some(subscription) = self.subscription.clone()
+        {
+            match subscription.next().await {
+                Delivery::Changes(changes) => self.ready = changes,
+                Delivery::Failed => (self.subscription, self.after) = (None, None),
+                Delivery::Gap(gap) => {
+                    self.after = None;
+                    self.ask_agent().await;
+                    let Some(index) = self.after else { return };
+                    if !subscription.close(gap, index) {
+                        self.ready.clear();
+                        runtime::sleep(PAUSE).await;
+                    }
+                }
+            }
+        }
+        self.ask_agent().await;
+    }
+
+    /// The same without the shared watch.
+    async fn ask_agent(&mut self) {
         while self.ready.is_empty() {
             // The cluster may have been replaced by another one, whose indexes have another meaning.
             let node = self.requester.node_id();

@@ -1,12 +1,11 @@
 //! A holder that yields: a fitting waiter recalls the lease, and gets the name when the holder gives it up.
 //!
 //! The cluster knows nothing of this. One task for each such lease waits for the shortest holding time, and then watches the queue of
-//! the name (`yielding/queue_watch.rs`). The task only sets a flag, so a yield can't break a rule: the lease stays valid until the program releases it.
+//! the name. The task only sets a flag, so a yield can't break a rule: the lease stays valid until the program releases it.
 //!
 //! That release first tries a transfer to the chosen agent. If its waiter has gone, the transfer changes nothing, and the release
 //! gives the name to the first waiter. No transfer reaches a set, so the holder lets a set go first (`yielding/set_turns.rs`).
 
-mod queue_watch;
 mod set_turns;
 mod short_turns;
 
@@ -19,13 +18,13 @@ use std::{
 use tokio_util::sync::CancellationToken;
 
 use self::{
-    queue_watch::{QueueWatch, QueueWatches},
     set_turns::SetTurns,
     short_turns::{SHORT_TURN, ShortTurns},
 };
 use super::{ClusterHandle, Lease};
 use crate::{
     error::ReadError,
+    rpc::ChangeKind,
     runtime::{self, Stopwatch},
     state_machine::{WAITER_METADATA_BYTES_MAX, WaiterInfo},
     types::{
@@ -128,7 +127,6 @@ impl fmt::Debug for Waiters {
 /// What the leases of one agent or client share for yielding.
 #[derive(Default)]
 pub(super) struct Yields {
-    watches: QueueWatches,
     turns: SetTurns,
     short_turns: ShortTurns,
 }
@@ -196,9 +194,16 @@ impl Yielding {
         runtime::sleep(self.waiters.holding_time_min).await;
 
         let recallable = Stopwatch::start();
-        let mut watch = QueueWatch::new(cluster, name);
+        let mut watch = cluster.context.watch_name(name);
         let mut last_tested = None;
-        while watch.changed(last_tested).await {
+        while let Some(change) = watch.next().await {
+            // No waiter is missed: the read of the queue is linearizable, so it comes after the current leases.
+            match change.kind {
+                ChangeKind::CurrentLeases { .. } => {}
+                ChangeKind::Queued { .. } if Some(change.index) > last_tested => {}
+                _ => continue,
+            }
+
             let Some(waiter) = self.find_successor(cluster, name, &mut last_tested).await else { continue };
             tracing::debug!(%name, waiter = %waiter.agent, "a waiter recalls a lease that yields");
 

@@ -16,7 +16,7 @@ use crate::{
         renewer::Renewer,
         requester::Requester,
         state::{LeaseState, Watchdogs},
-        watch::WatchLimit,
+        watch::Watches,
     },
     runtime::KillTimer,
     types::{Moment, Name},
@@ -30,7 +30,7 @@ pub(crate) struct LeaseContext {
     pub(in crate::lease) queued_cancels: QueuedCancels,
     pub(in crate::lease) grant_polls: GrantPolls,
     pub(in crate::lease) quorum_answers: QuorumAnswers,
-    pub(in crate::lease) watch_limit: WatchLimit,
+    pub(in crate::lease) watches: Watches,
     pub(in crate::lease) loops: Loops,
     /// Only for an agent or client of a test cluster.
     pub(in crate::lease) watchdogs: OnceLock<Arc<Watchdogs>>,
@@ -46,7 +46,7 @@ impl LeaseContext {
             queued_cancels: QueuedCancels::default(),
             grant_polls: GrantPolls::default(),
             quorum_answers: QuorumAnswers::default(),
-            watch_limit: WatchLimit::default(),
+            watches: Watches::default(),
             loops: Loops::default(),
             watchdogs: OnceLock::new(),
         })

@@ -1,10 +1,11 @@
 //! More demand than an agent takes at a time.
 
-use std::time::Duration;
+use std::{future::poll_fn, pin::pin, task::Poll, time::Duration};
 
 use futures_util::future::{join_all, try_join_all};
 use leasehold::{
     ClusterHandle,
+    elections::Observer,
     errors::AcquireError,
     events::Watch,
     http::HttpApi,
@@ -13,7 +14,7 @@ use leasehold::{
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
-    task::JoinSet,
+    task::{JoinSet, unconstrained},
 };
 
 use super::{
@@ -100,6 +101,36 @@ async fn client_with_more_waiters_than_places_learns_of_the_last_ones_grant() {
     rare.release().await.unwrap();
     with_timeout("its grant", last).await.unwrap().unwrap();
     assert_eq!(waiters("popular"), WAITERS);
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn more_observers_than_places_report_each_leader_and_end_with_their_client() {
+    let cluster = start_test_cluster(1).await;
+    let (agent, client) = (cluster.agent(0).unwrap(), cluster.client("gateway").await.unwrap());
+    let name = |number| format!("tenant/{number}");
+    let observe = |number| client.election(&name(number)).unwrap().observe();
+    let mut observers: Vec<_> = (0..REQUESTS_IN_FLIGHT_MAX + 100).map(observe).collect();
+    let first = with_timeout("no leaders", join_all(observers.iter_mut().map(Observer::next))).await;
+    assert!(first.iter().all(|leader| *leader == Some(None)));
+
+    // If each had a request open, they would keep all places while they are not polled.
+    let (mut last, last_name) = (observers.pop().unwrap(), name(observers.len()));
+    let mut idle = pin!(unconstrained(join_all(observers.iter_mut().map(Observer::next))));
+    assert!(poll_fn(|cx| Poll::Ready(idle.as_mut().poll(cx))).await.is_pending());
+    let mut watch = client.watch(&last_name).await.unwrap();
+
+    for request in [agent.lease(&last_name), agent.lease_subtree(&last_name)] {
+        let lease = request.acquire().await.unwrap();
+        let token = lease.token();
+        lease.release().await.unwrap();
+        assert_eq!(with_timeout("the leader", last.next()).await.unwrap().unwrap().token, token);
+        assert_eq!(with_timeout("its end", last.next()).await, Some(None));
+    }
+    assert!(with_timeout("the watch", watch.next()).await.is_some());
+
+    client.close().await;
+    assert!(with_timeout("their ends", idle).await.iter().all(Option::is_none));
     cluster.shutdown().await;
 }
 

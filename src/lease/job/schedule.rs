@@ -1,5 +1,7 @@
 //! [`Schedule`]: turns a cron expression and a time zone into slots. Only a single start looks at this machine.
 
+use std::iter::successors;
+
 use croner::{
     Cron,
     parser::{CronParser, FixedTimeRule, Year},
@@ -18,6 +20,7 @@ use crate::{
 
 /// A scheduler may fire this much too early, or by a tenth of the slot if that is less.
 const EARLY_MS_MAX: u64 = 5_000;
+const HOUR_MS: u64 = 3_600_000;
 
 /// A cron expression in a time zone.
 #[derive(Debug, Clone)]
@@ -73,10 +76,32 @@ impl Schedule {
     /// # Errors
     /// [`ScheduleError::ZoneNeeded`].
     pub fn check_single_start(&self) -> Result<(), ScheduleError> {
-        if self.is_zone_named || self.has_every_hour() || host_zone::is_utc() {
+        let now = clock::wall_unix_ms();
+        if self.is_zone_named || host_zone::offsets().into_iter().all(|offset| self.fits_offset(offset, now))
+        {
             return Ok(());
         }
         Err(ScheduleError::ZoneNeeded { expression: self.expression.clone(), host_zone: host_zone::name() })
+    }
+
+    /// Whether each start gets a slot of its own, if the scheduler is this many seconds ahead of UTC.
+    fn fits_offset(&self, offset_s: i32, now_unix_ms: u64) -> bool {
+        if offset_s == 0 {
+            return true;
+        }
+        if !self.has_every_hour() {
+            return false;
+        }
+
+        // India's `0,15 * * * *` starts at 30 and 45, in one slot. All hours are alike, so one shows that.
+        let shift_ms = (-i64::from(offset_s) * 1_000).rem_euclid(HOUR_MS.cast_signed()).cast_unsigned();
+        if shift_ms == 0 {
+            return true;
+        }
+        let slots = successors(self.slot_at(now_unix_ms).ok(), |slot| self.slot_at(slot.end_unix_ms).ok());
+        slots.take_while(|slot| slot.start_unix_ms < now_unix_ms + HOUR_MS).all(|slot| {
+            self.due_at(slot.start_unix_ms + shift_ms).ok() != self.due_at(slot.end_unix_ms + shift_ms).ok()
+        })
     }
 
     /// Whether it has every hour of every day. Then its times are the same in all zones that differ by whole hours.
@@ -272,6 +297,26 @@ mod tests {
             ["@daily", "0 */2 * * *", "* * 1-30 * *", "* * * 2-12 *", "* * * * 1-6"].map(fits),
             [false; 5]
         );
+    }
+
+    #[test]
+    fn hourly_schedule_fits_a_fraction_of_an_hour_unless_two_starts_share_a_slot() {
+        let (india, nepal, newfoundland, new_york) = (19_800, 20_700, -12_600, -18_000);
+        for (expression, offset_s, expected) in [
+            ("@hourly", india, true),
+            ("*/20 * * * *", nepal, true),
+            ("*/7 * * * *", newfoundland, true),
+            ("0,15 * * * *", new_york, true),
+            ("0,15 * * * *", india, false),
+            ("0,15 * * * *", newfoundland, false),
+            ("0,30 0 * * * *", nepal, false),
+            ("@daily", 0, true),
+            ("@daily", new_york, false),
+        ] {
+            let fits =
+                Schedule::new(expression, None).unwrap().fits_offset(offset_s, unix_ms("2027-01-05T01:40Z"));
+            assert_eq!(fits, expected, "{expression} at {offset_s}");
+        }
     }
 
     #[test]

@@ -76,11 +76,13 @@ pub(super) struct HoldLimit {
 impl HoldLimit {
     /// Why the limit is refused.
     pub(super) fn fault(span: Option<Duration>) -> Option<Diagnostic> {
-        let is_zero = span?.is_zero();
-        is_zero.then(|| {
+        if !span?.is_zero() {
+            return None;
+        }
+        Some(
             text!["a `hold_at_most` of 0 would recall each lease at its grant"]
-                .help("give a longer time, or none")
-        })
+                .help("give a longer time, or none"),
+        )
     }
 }
 

@@ -180,8 +180,8 @@ pub struct Lease {
     /// Whether `state` has a [`Yielding`](yielding::Yielding) or a [`Progress`](hold_limit::Progress). So other leases take no lock to
     /// find that out.
     has_recallers: bool,
-    /// Only for the run of a job. Boxed because it is rare.
-    run: Option<Box<job::Run>>,
+    /// Only for the run of a job. The lease that a failed transfer returns shares it.
+    run: Option<Arc<job::Run>>,
 }
 
 /// The result of a release.

@@ -188,9 +188,9 @@ impl Lease {
             needs_release: AtomicBool::new(false),
             exit_code: AtomicI32::new(0),
             is_asked_back: self.is_asked_back.load(Ordering::Acquire).into(),
-            run: None,
+            run: self.run.clone(),
             has_grace_period: self.has_grace_period,
-            has_recallers: false,
+            has_recallers: self.has_recallers,
         }
     }
 
@@ -248,6 +248,7 @@ impl Lease {
                     before.policy,
                     Origin::FailedTransfer,
                 ) {
+                    lease.run.clone_from(&self.run);
                     if let Some(yielding) = self.state.yielding() {
                         lease.begin_yielding(yielding.waiters.clone());
                     }

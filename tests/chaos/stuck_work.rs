@@ -9,8 +9,8 @@ use std::{
 use leasehold::{
     Agent, Error, Lease,
     chaos::{FaultPlan, Sim, check},
-    errors::LossReason,
-    leases::{LeaseRequest, Mode},
+    errors::{LossReason, TransferError},
+    leases::{LeaseRequest, Mode, TransferTo},
     shards::Shard,
 };
 
@@ -152,6 +152,33 @@ fn work_that_shows_progress_keeps_its_term_and_a_recall_is_for_good() {
         assert_eq!(lease.lost().await.reason, LossReason::NoProgress { limit: LIMIT });
         assert!((sim.now() - began).abs_diff(LIMIT + GRACE) < 100 * MS);
         assert!(sim.ready(0).await.holder("relay").await.unwrap().is_some());
+    };
+    Sim::builder().agents(1).run(script).unwrap();
+}
+
+#[test]
+fn run_keeps_its_slot_and_its_limit_after_a_failed_transfer() {
+    let script = async |sim: Sim| {
+        let (agent, terms) = (sim.ready(0).await, Terms::default());
+        let noted = terms.clone();
+        sim.sleep(2 * S).await;
+        let _program = sim.spawn_on(0, async move {
+            let lease = limited(agent.lease("report").cron("* * * * * *")).acquire().await.unwrap();
+            lease.begin_work();
+            let Err(TransferError::NoSuchWaiter { lease, .. }) = lease.transfer(TransferTo::First).await
+            else {
+                panic!("there is no waiter");
+            };
+            assert!(lease.slot().is_some());
+            noted.note(0);
+            agent.wait().await
+        });
+
+        terms.wait_for(&sim, 1).await;
+        sim.sleep(LIMIT + GRACE).await;
+        assert!(sim.has_process(0));
+        sim.sleep(TTL).await;
+        assert!(!sim.has_process(0));
     };
     Sim::builder().agents(1).run(script).unwrap();
 }

@@ -108,7 +108,8 @@ impl LeaseRequest {
     /// | [`AcquireError::InvalidSchedule`] | the expression or the zone is wrong, or the zone is missing |
     ///
     /// End the run with [`Lease::release`], or with [`Lease::release_with_exit_code`] if it failed. A run also fails if its
-    /// lease is dropped or lost, or if it ends without an exit code after it has learnt of its [recall](Lease::is_recalled). A failed run spends its slot, unless a request has [`retry_failed`](Self::retry_failed).
+    /// lease is dropped or lost, or if it ends without an exit code after it has learnt of its [recall](Lease::is_recalled).
+    /// A failed run spends its slot, unless a request has [`retry_failed`](Self::retry_failed).
     ///
     /// ```no_run
     /// # async fn example(agent: leasehold::Agent) -> leasehold::Result<()> {
@@ -213,7 +214,7 @@ impl Lease {
     fn in_slot(mut self, schedule: &Schedule, slot: Slot) -> Self {
         warn_of_overrun(&self, slot);
         let slot = schedule.in_zone(slot.start_unix_ms);
-        self.run = Some(Box::new(Run { slot, has_seen_recall: AtomicBool::new(false) }));
+        self.run = Some(Arc::new(Run { slot, has_seen_recall: AtomicBool::new(false) }));
         self
     }
 }

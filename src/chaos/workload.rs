@@ -265,6 +265,10 @@ async fn acquire(
     }
     // Large entries for slow links. The size takes no random number of its own, so that older seeds stay the same.
     request = request.metadata(vec![0; ttl.subsec_nanos() as usize % metadata_bytes_max]);
+    // Only in a fifth of the seeds, and without a random number, too. Most holders end before the limit, and some are lost by it.
+    if sim.seed() % 5 == 2 {
+        request = request.hold_at_most(ttl / 2).grace_period(ttl / 4);
+    }
     let waits = sim.random_below(3) > 0;
     let patience = match sim.random_below(4) {
         0 => sim.random_duration(MS / 10, 500 * MS),

@@ -60,6 +60,22 @@ fn slot_behind_a_later_run_is_missed_and_logged_after_the_clocks_were_set_back()
     assert_eq!(log.take("the job has run in a later slot").len(), 11);
 }
 
+#[test]
+fn new_loop_disregards_a_last_run_that_a_clock_far_ahead_has_named() {
+    let script = async |sim: Sim| {
+        let (agent, runs) = (sim.ready(0).await, Runs::default());
+        set_clocks(&sim, 48 * 60 * 60 * 1_000);
+        let job = agent.lease("report").cron("* * * * *");
+        sim.spawn_on(0, async { job.acquire().await.unwrap().release().await }).await.unwrap().unwrap();
+        set_clocks(&sim, 0);
+
+        start_loop(&sim, 0, &agent, "* * * * *", &runs).await;
+        sim.sleep(5 * S).await;
+        assert_eq!(*runs.lock().unwrap(), [0]);
+    };
+    Sim::builder().agents(HOSTS).run(script).unwrap();
+}
+
 /// The answers take so long that the slot ends at each step of the acquire.
 #[test]
 fn grant_that_its_caller_has_abandoned_is_no_run() {

@@ -10,6 +10,9 @@ install_test_tools() {
     .ci/need curl ip:iproute2 less openssl python3 rsync {setpriv,unshare}:util-linux
 }
 
+# For `time`, here and in `.ci/timed`. It counts the processes that somebody has waited for.
+export TIMES='%0R s; CPU time %0U s user, %0S s system'
+
 names=()
 present_lane=main
 declare -A covers commands lanes
@@ -43,21 +46,19 @@ check_arguments() {
     done
 }
 
-# Runs each step under a heading, and prints its time. Only the log of a step that has failed stays in `logs`.
+# Runs each step under a heading, and prints its times. Only the log of a step that has failed stays in `logs`.
 run_steps() {
-    local name from skipped
+    local name skipped
     for name; do
         [ ! -e "$logs/.stop" ] || return 0
-        from=$SECONDS
         printf '\n=== %s: %s\n' "$name" "${covers[$name]}"
-        (eval "${commands[$name]}") </dev/null 2>&1 | tee "$logs/$name"
+        (TIMEFORMAT="=== $name: $TIMES" && time (eval "${commands[$name]}")) </dev/null 2>&1 | tee "$logs/$name"
 
         if skipped=$(grep -aF '*** SKIPPED' "$logs/$name" | grep -avE "$ALLOWED_SKIPS"); then
             printf '%s\n' "$skipped" "the step $name has skipped these tests; provide what they need" | tee -a "$logs/$name" >&2
             exit 1
         fi
         rm "$logs/$name"
-        printf '=== %s: ok, %d s\n' "$name" "$((SECONDS - from))"
     done
 }
 
@@ -90,7 +91,8 @@ finish() {
 }
 
 report_success() {
-    printf '\n.ci/%s passed in %d s.\n' "$(basename "$0")" "$SECONDS"
+    times >"$logs/.times"
+    printf '\n.ci/%s passed in %d s. CPU time, user and system: %s\n' "$(basename "$0")" "$SECONDS" "$(tail -n 1 "$logs/.times")"
 }
 
 logs=$(mktemp -d)

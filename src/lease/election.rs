@@ -193,7 +193,8 @@ impl Election {
     }
 
     /// Reports the current leader, then each change of leader, in order. They come from one agent's replica, which
-    /// may be behind. Observers don't count as watches of the program, and their number has no limit.
+    /// may be behind. Observers don't count as watches of the program. Beyond a few dozen, they share one watch on the prefix that their
+    /// names have in common, so a client with a thousand of them needs the permission to read that prefix.
     #[must_use]
     pub fn observe(&self) -> Observer {
         Observer { watch: self.cluster.context.watch_name(&self.name), leader: None }

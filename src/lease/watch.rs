@@ -244,54 +244,65 @@ impl Cursor {
     /// The same without the shared watch.
     async fn ask_agent(&mut self) {
         while self.ready.is_empty() {
-            // The cluster may have been replaced by another one, whose indexes have another meaning.
-            let node = self.requester.node_id();
-            let has_missed = node != self.node && self.after.is_some();
-            let after = if has_missed { None } else { self.after };
-            let call = Call::watch(self.filter.clone(), after, floor_ms(POLL));
-            match call.send(&*self.requester, POLL + RESPONSE_TIMEOUT).await.result {
-                Ok(mut received) => {
-                    if let Some(Change { kind: ChangeKind::CurrentLeases { lagged, .. }, .. }) =
-                        received.changes.first_mut()
-                    {
-                        *lagged |= has_missed;
+            match self.ask_once().await {
+                Ok(()) => {}
+                Err(RequestError::Refused(reason)) => {
+                    if !std::mem::replace(&mut self.is_refused, true) {
+                        runtime::log_limited!(
+                            warn,
+                            reason = reason.text,
+                            "a watch is refused, and reports no changes until that ends"
+                        );
                     }
-                    self.node = node;
-                    self.is_refused = false;
-                    if std::mem::take(&mut self.is_stale) {
-                        tracing::info!(filter = ?self.filter, "a watch is current again");
-                    }
-                    // `CurrentLeases` is a new start. Its index can be smaller than the last one, if the cluster was
-                    // bootstrapped again.
-                    let restarts = matches!(
-                        received.changes.first(),
-                        Some(Change { kind: ChangeKind::CurrentLeases { .. }, .. })
-                    );
-                    self.after =
-                        if restarts { Some(received.up_to) } else { self.after.max(Some(received.up_to)) };
-                    self.ready.extend(received.changes);
-                }
-                Err(RequestError::Stopped(_)) => return,
-                Err(RequestError::Refused(reason)) if !self.is_refused => {
-                    self.is_refused = true;
-                    runtime::log_limited!(
-                        warn,
-                        reason = reason.text,
-                        "a watch is refused, and reports no changes until that ends"
-                    );
-                }
-                // No change is missed, because the next request continues after the same index.
-                Err(RequestError::Unavailable(reason) | RequestError::Unknown(reason)) if !self.is_stale => {
-                    self.is_stale = true;
-                    runtime::log_limited!(warn, filter = ?self.filter, %reason, "a watch is stale: it reports no changes until it reaches a majority again");
-                }
-                Err(failure) => {
-                    let response = Response::Failed(failure);
-                    tracing::debug!(?response, "a watch request was not answered; trying again");
                     runtime::sleep(PAUSE).await;
                 }
+                Err(_) => return,
             }
         }
+    }
+
+    /// Sends one request, which may bring no change. Fails only at a refusal or a stop. Cancel-safe.
+    async fn ask_once(&mut self) -> Result<(), RequestError> {
+        // The cluster may have been replaced by another one, whose indexes have another meaning.
+        let node = self.requester.node_id();
+        let has_missed = node != self.node && self.after.is_some();
+        let after = if has_missed { None } else { self.after };
+        let call = Call::watch(self.filter.clone(), after, floor_ms(POLL));
+        match call.send(&*self.requester, POLL + RESPONSE_TIMEOUT).await.result {
+            Ok(mut received) => {
+                if let Some(Change { kind: ChangeKind::CurrentLeases { lagged, .. }, .. }) =
+                    received.changes.first_mut()
+                {
+                    *lagged |= has_missed;
+                }
+                self.node = node;
+                self.is_refused = false;
+                if std::mem::take(&mut self.is_stale) {
+                    tracing::info!(filter = ?self.filter, "a watch is current again");
+                }
+                // `CurrentLeases` is a new start. Its index can be smaller than the last one, if the cluster was
+                // bootstrapped again.
+                let restarts = matches!(
+                    received.changes.first(),
+                    Some(Change { kind: ChangeKind::CurrentLeases { .. }, .. })
+                );
+                self.after =
+                    if restarts { Some(received.up_to) } else { self.after.max(Some(received.up_to)) };
+                self.ready.extend(received.changes);
+            }
+            Err(failure @ (RequestError::Stopped(_) | RequestError::Refused(_))) => return Err(failure),
+            // No change is missed, because the next request continues after the same index.
+            Err(RequestError::Unavailable(reason) | RequestError::Unknown(reason)) if !self.is_stale => {
+                self.is_stale = true;
+                runtime::log_limited!(warn, filter = ?self.filter, %reason, "a watch is stale: it reports no changes until it reaches a majority again");
+            }
+            Err(failure) => {
+                let response = Response::Failed(failure);
+                tracing::debug!(?response, "a watch request was not answered; trying again");
+                runtime::sleep(PAUSE).await;
+            }
+        }
+        Ok(())
     }
 }
 

@@ -224,6 +224,32 @@ async fn client_uses_only_permitted_leases_until_it_is_excluded() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn many_observers_go_on_when_their_client_may_no_longer_read_the_common_prefix() {
+    let (cluster, issuer) = start_cluster(|builder| builder).await;
+    let worker = issuer.connect(&cluster, "client", "worker").await;
+    let name = |number: usize| format!("{}/{number}", ["orders", "users"][number % 2]);
+    let mut observers = Vec::from_iter((0..100).map(|at| worker.election(&name(at)).unwrap().observe()));
+    assert_eq!(observers[99].next().await, Some(None));
+
+    let read = ["orders/*", "users/*"].map(|pattern| pattern.parse().unwrap()).into();
+    let leases = LeasePermissions { read, ..LeasePermissions::default() };
+    let permissions = Permissions::default().certificate(Role::Client, "worker".parse().unwrap(), leases);
+    for agent in &cluster.agents {
+        assert!(agent.set_permissions(permissions.clone()).unwrap());
+    }
+
+    // The request that is under way may still report the first one.
+    for number in [99, 98] {
+        let lease = cluster.agents[0].acquire(&name(number)).await.unwrap();
+        let elected = async { while observers[number].next().await.unwrap().is_none() {} };
+        tokio::time::timeout(TIMEOUT, elected).await.unwrap();
+        lease.release().await.unwrap();
+    }
+    worker.close().await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_certificates_are_configuration_faults() {
     let dir = tempfile::tempdir().unwrap();
     let authority = Authority::new();

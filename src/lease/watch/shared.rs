@@ -15,11 +15,10 @@ use std::{
 use tokio::sync::Notify;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::{Cursor, PAUSE};
+use super::Cursor;
 use crate::{
-    error::ReadError,
-    lease::{cluster::READ_TIMEOUT, requester::Requester},
-    rpc::{Call, Change, Filter},
+    lease::requester::Requester,
+    rpc::{Change, Filter, RequestError},
     runtime::{self, lock},
     types::{Name, NodeId},
 };
@@ -35,7 +34,7 @@ pub(super) struct SharedWatch {
     last_number: u64,
     /// The watched prefix, and what ends its task.
     running: Option<(String, DropGuard)>,
-    /// [`Cursor::node`] and [`Cursor::after`] at the last delivery.
+    /// [`Cursor::node`] and [`Cursor::after`] after the last answer.
     position: Option<(NodeId, u64)>,
     /// Whether the client may not read the prefix, or has stopped.
     has_failed: bool,
@@ -103,11 +102,11 @@ impl Subscription {
             (cursor.node, cursor.after) = (node, Some(index));
         }
         let task = Task { shared: shared.clone(), replaced: CancellationToken::new() };
-        state.running = Some((prefix.clone(), task.replaced.clone().drop_guard()));
+        state.running = Some((prefix, task.replaced.clone().drop_guard()));
         drop(state);
 
         requester.spawn_abortable(Box::pin(async move {
-            runtime::select2(task.replaced.cancelled(), task.run(prefix, cursor)).await;
+            runtime::select2(task.replaced.cancelled(), task.run(cursor)).await;
         }));
         subscription
     }
@@ -207,25 +206,26 @@ struct Task {
 }
 
 impl Task {
-    async fn run(&self, prefix: String, mut cursor: Cursor) {
-        // A watch doesn't report a refusal, so a read asks for the same permission first.
-        let read = Call::leases(prefix, None, 1, false);
-        loop {
-            match read.send(&*cursor.requester, READ_TIMEOUT).await.result.map_err(ReadError::from) {
-                Ok(_) => break,
-                Err(ReadError::Unavailable { .. }) => runtime::sleep(PAUSE).await,
-                Err(_) => return,
+    async fn run(&self, mut cursor: Cursor) {
+        let failure = loop {
+            if let Err(failure) = cursor.ask_once().await {
+                break failure;
             }
-        }
 
-        loop {
-            cursor.ask_agent().await;
             let mut state = lock(&self.shared);
-            if cursor.ready.is_empty() || self.replaced.is_cancelled() {
+            if self.replaced.is_cancelled() {
                 return;
             }
             cursor.ready.drain(..).for_each(|change| state.deliver(&change));
             state.position = cursor.after.map(|index| (cursor.node, index));
+        };
+
+        if let RequestError::Refused(reason) = failure {
+            tracing::info!(
+                filter = ?cursor.filter,
+                reason = reason.text,
+                "observers and leases that yield can't share a watch, so a thousand of them will report late"
+            );
         }
     }
 }

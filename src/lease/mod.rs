@@ -180,6 +180,8 @@ pub struct Lease {
     /// Whether `state` has a [`Yielding`](yielding::Yielding) or a [`Progress`](hold_limit::Progress). So other leases take no lock to
     /// find that out.
     has_recallers: bool,
+    /// False for the clone in the task of a transfer, whose drop says nothing about the work.
+    is_original: bool,
     /// Only for the run of a job. The lease that a failed transfer returns shares it.
     run: Option<Arc<job::Run>>,
 }
@@ -223,6 +225,7 @@ impl Lease {
             has_grace_period,
             is_asked_back,
             has_recallers,
+            is_original: true,
             run: None,
         })
     }
@@ -400,7 +403,9 @@ impl Drop for Lease {
 
         // After a failed transfer, this has no effect: another `Lease` has the same id, and its renewals go on.
         self.begin_release(Trigger::Drop, None);
-        self.state.end_work();
+        if self.is_original {
+            self.state.end_work();
+        }
     }
 }
 

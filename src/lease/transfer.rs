@@ -95,45 +95,68 @@ impl Lease {
 
     fn transfer_boxed(&self, to: TransferTo) -> BoxFuture<'_, Result<Transferred, TransferError>> {
         Box::pin(async move {
-            // The program still has to give such a lease up, which releases it if it is revoked.
-            if self.has_watchdog() {
-                self.check().map_err(TransferError::Lost)?;
+            let mut result = self.end_and_transfer(to).await;
+            if let Err(TransferError::NoSuchWaiter { lease, .. }) = &mut result {
+                lease.continue_from(self);
             }
-
-            // Read before the lease ends here. So a change of the cluster ends either this lease or the returned one.
-            let node = self.context.requester.node_id();
-            let name = self.name().clone();
-            self.needs_release.store(false, Ordering::Release);
-            // From now on, nothing renews the lease.
-            let policy = self.context.renewer.remove_lease(&self.grant.id);
-            let was_valid = self.state.end(LossReason::Released);
-            let (Some(policy), true) = (policy, was_valid) else {
-                if let Some(policy) = policy {
-                    self.release_after_end(policy.release, Trigger::Call);
-                }
-                return Err(match self.check() {
-                    Err(lost) => TransferError::Lost(lost),
-                    Ok(()) => self.unknown("the lease has ended for an unknown reason"), // Impossible: it has ended.
-                });
-            };
-
-            let before = BeforeTransfer { node, policy };
-            if self.has_watchdog() {
-                return self.transfer_with_watchdog(to, before).await;
-            }
-
-            let (sender, receiver) = tokio::sync::oneshot::channel();
-            let ended = self.clone_ended();
-            self.context.requester.spawn(Box::pin(async move {
-                // If the caller has dropped its future, a returned lease is dropped here. That releases it.
-                let result = ended.request_transfer(to, before).await;
-                drop(ended);
-                drop(sender.send(result));
-            }));
-            receiver
-                .await
-                .unwrap_or_else(|_| Err(TransferError::Stopped { name, detail: STOPPED.to_owned() }))
+            result
         })
+    }
+
+    /// Makes the lease that a failed transfer returns equal to the one that has ended for it.
+    fn continue_from(&mut self, ended: &Self) {
+        self.is_asked_back = ended.is_asked_back.load(Ordering::Acquire).into();
+        if let Some(yielding) = ended.yielding() {
+            self.follow_waiters(yielding);
+        }
+        if let Some(progress) = ended.progress() {
+            self.follow_progress(progress);
+        }
+        if let Some(run) = &ended.run {
+            self.follow_run(run.clone());
+        }
+        if ended.state.has_work() {
+            self.begin_work();
+        }
+    }
+
+    async fn end_and_transfer(&self, to: TransferTo) -> Result<Transferred, TransferError> {
+        // The program still has to give such a lease up, which releases it if it is revoked.
+        if self.has_watchdog() {
+            self.check().map_err(TransferError::Lost)?;
+        }
+
+        // Read before the lease ends here. So a change of the cluster ends either this lease or the returned one.
+        let node = self.context.requester.node_id();
+        let name = self.name().clone();
+        self.needs_release.store(false, Ordering::Release);
+        // From now on, nothing renews the lease.
+        let policy = self.context.renewer.remove_lease(&self.grant.id);
+        let was_valid = self.state.end(LossReason::Released);
+        let (Some(policy), true) = (policy, was_valid) else {
+            if let Some(policy) = policy {
+                self.release_after_end(policy.release, Trigger::Call);
+            }
+            return Err(match self.check() {
+                Err(lost) => TransferError::Lost(lost),
+                Ok(()) => self.unknown("the lease has ended for an unknown reason"), // Impossible: it has ended.
+            });
+        };
+
+        let before = BeforeTransfer { node, policy };
+        if self.has_watchdog() {
+            return self.transfer_with_watchdog(to, before).await;
+        }
+
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        let ended = self.clone_ended();
+        self.context.requester.spawn(Box::pin(async move {
+            // If the caller has dropped its future, a returned lease is dropped here. That releases it.
+            let result = ended.request_transfer(to, before).await;
+            drop(ended);
+            drop(sender.send(result));
+        }));
+        receiver.await.unwrap_or_else(|_| Err(TransferError::Stopped { name, detail: STOPPED.to_owned() }))
     }
 
     /// Runs in the caller's future. A task could be left with a lease, and only the program may drop that.
@@ -188,9 +211,10 @@ impl Lease {
             needs_release: AtomicBool::new(false),
             exit_code: AtomicI32::new(0),
             is_asked_back: self.is_asked_back.load(Ordering::Acquire).into(),
-            run: self.run.clone(),
+            run: None,
             has_grace_period: self.has_grace_period,
-            has_recallers: self.has_recallers,
+            has_recallers: false,
+            is_original: false,
         }
     }
 
@@ -240,7 +264,7 @@ impl Lease {
                 let Some(state) = self.context.new_state(&name, sent, ttl, self.state.kill_timer()) else {
                     return TransferError::Lost(self.loss(LossReason::RenewalTimeout { ttl }));
                 };
-                if let Some(mut lease) = Self::new(
+                if let Some(lease) = Self::new(
                     self.context.clone(),
                     before.node,
                     self.grant.clone(),
@@ -248,16 +272,6 @@ impl Lease {
                     before.policy,
                     Origin::FailedTransfer,
                 ) {
-                    lease.run.clone_from(&self.run);
-                    if let Some(yielding) = self.state.yielding() {
-                        lease.begin_yielding(yielding.waiters.clone());
-                    }
-                    if let Some(progress) = self.progress() {
-                        lease.follow_progress(progress);
-                    }
-                    if self.state.has_work() {
-                        lease.begin_work();
-                    }
                     return TransferError::NoSuchWaiter { name, to, lease: Box::new(lease) };
                 }
                 self.release_in_background(before);

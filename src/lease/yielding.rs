@@ -148,7 +148,7 @@ impl Yields {
 
 /// What a lease shares with the task that watches its queue.
 pub(super) struct Yielding {
-    pub(super) waiters: Waiters,
+    waiters: Waiters,
     /// The agent or client that must get the name before all other waiters, if there is one. Set before the recall.
     successor: OnceLock<AgentName>,
     pub(super) recall: CancellationToken,
@@ -157,10 +157,17 @@ pub(super) struct Yielding {
 impl Lease {
     /// Starts the task that recalls this lease for one of these waiters. The task ends with the lease.
     pub(super) fn begin_yielding(&mut self, waiters: Waiters) {
-        let yielding =
-            Arc::new(Yielding { waiters, successor: OnceLock::new(), recall: CancellationToken::new() });
+        let (successor, recall) = (OnceLock::new(), CancellationToken::new());
+        self.follow_waiters(Arc::new(Yielding { waiters, successor, recall }));
+    }
+
+    /// The same with what an earlier lease has found. Its recall stays.
+    pub(super) fn follow_waiters(&mut self, yielding: Arc<Yielding>) {
         self.state.set_yielding(yielding.clone());
         self.has_recallers = true;
+        if yielding.recall.is_cancelled() {
+            return;
+        }
 
         let cluster = ClusterHandle::of(self.context.clone());
         let name = self.name().clone();

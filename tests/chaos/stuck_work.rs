@@ -157,19 +157,20 @@ fn work_that_shows_progress_keeps_its_term_and_a_recall_is_for_good() {
 }
 
 #[test]
-fn run_keeps_its_slot_and_its_limit_after_a_failed_transfer() {
+fn run_keeps_its_slot_its_recall_and_its_limit_after_a_failed_transfer() {
     let script = async |sim: Sim| {
-        let (agent, terms) = (sim.ready(0).await, Terms::default());
+        let (agent, terms, log) = (sim.ready(0).await, Terms::default(), RecordedLog::start());
         let noted = terms.clone();
         sim.sleep(2 * S).await;
         let _program = sim.spawn_on(0, async move {
             let lease = limited(agent.lease("report").cron("* * * * * *")).acquire().await.unwrap();
             lease.begin_work();
+            lease.recall();
             let Err(TransferError::NoSuchWaiter { lease, .. }) = lease.transfer(TransferTo::First).await
             else {
                 panic!("there is no waiter");
             };
-            assert!(lease.slot().is_some());
+            assert!(lease.slot().is_some() && lease.is_recalled());
             noted.note(0);
             agent.wait().await
         });
@@ -179,6 +180,7 @@ fn run_keeps_its_slot_and_its_limit_after_a_failed_transfer() {
         assert!(sim.has_process(0));
         sim.sleep(TTL).await;
         assert!(!sim.has_process(0));
+        assert_eq!(log.take("has outlasted").len(), 1);
     };
     Sim::builder().agents(1).run(script).unwrap();
 }

@@ -129,9 +129,13 @@ fn first_waiter_gets_the_name_if_the_preferred_one_has_gone() {
 
         // The lease that a failed transfer returns yields, too.
         let nobody = TransferTo::Agent(leasehold::members::AgentName::new("nobody").unwrap());
-        let Err(TransferError::NoSuchWaiter { lease, .. }) = lease.transfer(nobody).await else { panic!() };
+        let Err(TransferError::NoSuchWaiter { lease, .. }) = lease.transfer(nobody.clone()).await else {
+            panic!()
+        };
         let impatient = sim.ready(2).await.lease(NAME).metadata("main").wait_at_most(2 * S);
         impatient.acquire().await.unwrap_err();
+        assert!(lease.is_recalled());
+        let Err(TransferError::NoSuchWaiter { lease, .. }) = lease.transfer(nobody).await else { panic!() };
         assert!(lease.is_recalled());
 
         lease.release().await.unwrap();

@@ -72,14 +72,17 @@ pub fn l10(history: &History) -> Vec<Violation> {
             LossReason::ClusterLost | LossReason::ClientClosed | LossReason::AccessClosed => false,
             // The limit counts from the grant at the earliest. A fault of the holder's clock can shorten it.
             LossReason::NoProgress { limit } => {
+                // A failed transfer begins a tenure, but is no progress.
+                let first =
+                    history.tenures.iter().find(|it| it.lease_id == tenure.lease_id).unwrap_or(tenure);
                 let is_due = tenure
                     .notified_at
-                    .is_some_and(|at| at - tenure.from >= limit.mul_f64(1.0 - HOLDER_MARGIN));
+                    .is_some_and(|at| at - first.from >= limit.mul_f64(1.0 - HOLDER_MARGIN));
                 let has_clock_fault = |fault: &FaultRecord| {
                     fault.label.starts_with("clock") && fault.agents.contains(&tenure.agent)
                 };
                 is_due
-                    || tenure.was_recorded_late
+                    || first.was_recorded_late
                     || !history.keeps_drift_bound
                     || history.faults.iter().any(has_clock_fault)
             }

@@ -23,7 +23,10 @@ mod schedule;
 mod slot_loop;
 
 use std::{
-    sync::{Arc, atomic::AtomicBool},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -136,7 +139,8 @@ impl LeaseRequest {
     /// part of the program.
     ///
     /// A single acquire follows another scheduler, which probably goes by the host's zone. So on a host that is not in UTC, it needs
-    /// this option, unless its schedule has every hour of every day. A [`singleton`](Self::singleton) never does.
+    /// this option, unless its schedule has every hour of every day, and each start gets a slot of its own. A
+    /// [`singleton`](Self::singleton) never does.
     ///
     /// A fixed time such as `30 2 * * *` runs once on the days when the clocks change: after the missing hour, or in the first of the
     /// two. A time with `*` or `/` in its hour or minute goes on by the clock.
@@ -197,7 +201,9 @@ impl LeaseRequest {
 /// What the lease of a scheduled job knows of its run.
 pub(super) struct Run {
     #[cfg(feature = "cron")]
-    slot: jiff::ZonedDateTime,
+    start: jiff::ZonedDateTime,
+    slot: Slot,
+    has_outlasted_slot: AtomicBool,
     /// Whether the program has learnt that the lease is recalled.
     pub(super) has_seen_recall: AtomicBool,
 }
@@ -208,26 +214,35 @@ impl Lease {
     /// begins late has the same one. `None` for any other lease.
     #[must_use]
     pub fn slot(&self) -> Option<&jiff::ZonedDateTime> {
-        self.run.as_ref().map(|run| &run.slot)
+        self.run.as_ref().map(|run| &run.start)
     }
 
     fn in_slot(mut self, schedule: &Schedule, slot: Slot) -> Self {
-        warn_of_overrun(&self, slot);
-        let slot = schedule.in_zone(slot.start_unix_ms);
-        self.run = Some(Arc::new(Run { slot, has_seen_recall: AtomicBool::new(false) }));
+        self.follow_run(Arc::new(Run {
+            start: schedule.in_zone(slot.start_unix_ms),
+            slot,
+            has_outlasted_slot: AtomicBool::new(false),
+            has_seen_recall: AtomicBool::new(false),
+        }));
         self
     }
 }
 
-/// Logs it at the end of the slot if the run still holds its lease. Nothing else would, if only this process has the job.
-#[cfg(feature = "cron")]
-fn warn_of_overrun(lease: &Lease, slot: Slot) {
-    let (name, state) = (lease.name().clone(), lease.state().clone());
-    lease.context.requester.spawn_abortable(Box::pin(async move {
-        if let Either::Second(()) = runtime::select2(state.lost(), sleep_until(slot.end_unix_ms)).await {
-            tracing::warn!("the run of {name:?} has outlasted {slot}; no later slot runs until it ends");
-        }
-    }));
+impl Lease {
+    /// Makes this the lease of the run. Logs it once if the run outlasts its slot: nothing else would, if only this process has the job.
+    pub(super) fn follow_run(&mut self, run: Arc<Run>) {
+        self.run = Some(run.clone());
+
+        let (name, state) = (self.name().clone(), self.state().clone());
+        self.context.requester.spawn_abortable(Box::pin(async move {
+            let slot = run.slot;
+            if let Either::Second(()) = runtime::select2(state.lost(), sleep_until(slot.end_unix_ms)).await
+                && !run.has_outlasted_slot.swap(true, Ordering::Relaxed)
+            {
+                tracing::warn!("the run of {name:?} has outlasted {slot}; no later slot runs until it ends");
+            }
+        }));
+    }
 }
 
 /// Waits until this machine's wall clock shows the time.

@@ -149,7 +149,8 @@ class Cluster:
           a slot gets the lease, and all others get `AlreadyRan`. The run has failed if its `with` block raises an
           exception. Then they get its subclass `AlreadyFailed`. If the slot can't run, they get `SlotMissed`.
         - `timezone`: the IANA name of the zone of `cron`. The default is UTC, never the host's zone. On a host that is
-          not in UTC, a lock needs it, unless its schedule has every hour of every day.
+          not in UTC, a lock needs it, unless its schedule has every hour of every day, and each start gets a slot
+          of its own.
         - `retry_failed`: with `cron`, a failed run can be repeated in the same slot.
         - `program`: the deadlock group. A request passes the waiting sets that wait for a lease of its group, so that
           they don't deadlock. The default is this agent or client, or the `leasehold run` that has started this

@@ -214,7 +214,7 @@ pub(crate) struct RunArgs {
     pub(crate) cron: Option<String>,
     /// With --cron: its time zone [default: UTC]
     ///
-    /// An IANA name, such as Europe/Berlin. Required on a host that is not in UTC, except with --loop, or if the schedule has every hour of every day
+    /// An IANA name, such as Europe/Berlin. Required on a host that is not in UTC, except with --loop, or if the schedule has every hour of every day and each start gets a slot of its own
     #[arg(long, value_name = "ZONE", requires = "cron", help_heading = SCHEDULE)]
     pub(crate) timezone: Option<String>,
     /// With --cron: repeat a failed run

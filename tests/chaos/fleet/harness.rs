@@ -98,13 +98,17 @@ impl Setup {
             let has_second_fleet = !fleet.state.borrow().strangers.is_empty();
             let allows_two_clusters =
                 has_second_fleet || fleet.observer(|observer| observer.allows_two_clusters);
-            (violation, panic, allows_two_clusters, fleet.report())
+            let has_separate_lists = fleet.observer(|observer| observer.has_separate_lists);
+            (violation, panic, allows_two_clusters, has_separate_lists, fleet.report())
         });
         RUNNING.set(None);
 
         let report = report.map_err(|error| error.to_string())?;
-        let (violation, panic, allows_two_clusters, events) = report.value;
-        let second_cluster = check::l12(&report.history).pop().filter(|_| !allows_two_clusters);
+        let (violation, panic, allows_two_clusters, has_separate_lists, events) = report.value;
+        let second_cluster = check::l12(&report.history)
+            .into_iter()
+            .rfind(|found| !(has_separate_lists && found.text.contains("is only stopped")))
+            .filter(|_| !allows_two_clusters);
         let reasons = Vec::from_iter(
             [violation, second_cluster.map(|found| found.to_string()), panic].into_iter().flatten(),
         );

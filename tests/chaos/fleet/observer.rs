@@ -19,6 +19,9 @@ pub(super) fn cluster_of(token: Token) -> u64 {
 pub(super) struct Observer {
     /// Whether the run breaks the assumption of discovery. Then the rules hold only within each cluster.
     pub(super) allows_two_clusters: bool,
+    /// Whether a cluster has formed with a list of its own, while another one was stopped. No agent can know that the other one will
+    /// return, so rule L12 only keeps it from granting beside that one.
+    pub(super) has_separate_lists: bool,
     /// Whether no agent may get a smaller token than it had before, also from another cluster.
     pub(super) checks_moves: bool,
     leases: Vec<Weak<Lease>>,

@@ -151,6 +151,7 @@ async fn form_with_later_trial(site: &Site<'_>, agents: &[usize], trial_agents: 
     site.observer(|observer| {
         *observer = Observer::default();
         observer.checks_moves = true;
+        observer.has_separate_lists = true;
     });
     site.boot(agents, Duration::ZERO).await;
     assert_eq!(site.settled().await, working);

@@ -256,7 +256,8 @@ async fn hang_in_turns(sim: Sim, machine: usize, agent: Agent) {
 fn all_rules_hold_with_stuck_work_and_random_faults() {
     run_seeds(seeds(1, 400), |seed| {
         let builder = Sim::builder().seed(seed).agents(3).faults(FaultPlan::swarm()).fault_time(20 * S);
-        let run = builder.workload(async |sim: Sim| {
+        // Some faults allow no grant while they last.
+        let run = builder.calm_time(20 * S).workload(async |sim: Sim| {
             for machine in 0..3 {
                 let inner = sim.clone();
                 sim.respawn_on(machine, move |agent| hang_in_turns(inner.clone(), machine, agent));

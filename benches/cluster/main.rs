@@ -34,6 +34,8 @@ mod headline;
 #[cfg(feature = "tls")]
 mod hosts;
 mod idle;
+#[cfg(feature = "instructions")]
+mod instructions;
 mod local_cluster;
 mod meter;
 mod overload;
@@ -61,6 +63,8 @@ const GROUPS: &[(&str, Measure)] = &[
     ("packets", hosts::cost_of_small_packets),
     #[cfg(feature = "allocations")]
     ("allocations", |_, folder, report| block_on(allocations::measure(folder, report))),
+    #[cfg(feature = "instructions")]
+    ("instructions", instructions::measure),
     ("durable", |options, folder, report| speed::latency_and_throughput(options, folder, true, report)),
     ("memory", |options, folder, report| speed::latency_and_throughput(options, folder, false, report)),
     ("tasks", tasks::measure),

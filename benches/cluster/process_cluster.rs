@@ -4,8 +4,9 @@
 //! [worker] of the harness.
 
 use std::{
-    fs,
+    fs, mem,
     path::{Path, PathBuf},
+    process::Command,
     thread,
     time::{Duration, Instant},
 };
@@ -117,6 +118,8 @@ pub(crate) struct ProcessCluster {
     forming: Forming,
     processes: Vec<AgentProcess>,
     network: Option<Network>,
+    /// A program and its arguments, which start each agent.
+    wrapper: Vec<String>,
 }
 
 impl ProcessCluster {
@@ -143,22 +146,33 @@ impl ProcessCluster {
         access: Access,
     ) -> Self {
         let folder = folder.map(Path::to_owned);
-        let forming = Forming::Founders;
-        Self { addresses, folder, timing, access, forming, processes: Vec::new(), network }.start_agents()
+        Self { folder, timing, access, network, ..Self::in_memory(addresses) }.start_agents()
+    }
+
+    /// Starts three agents in memory under a program, such as valgrind.
+    #[cfg(feature = "instructions")]
+    pub(crate) fn start_under(wrapper: Vec<String>) -> Self {
+        Self { wrapper, ..Self::in_memory(free_addresses(3)) }.start_agents()
     }
 
     /// Starts agents that discover each other, and keep their state in memory.
     pub(crate) fn start_with_discovery(count: usize, access: Access, ttl_max: Duration) -> Self {
-        let cluster = Self {
-            addresses: free_addresses(count),
+        let forming = Forming::Discovery { ttl_max };
+        Self { access, forming, ..Self::in_memory(free_addresses(count)) }.start_agents()
+    }
+
+    /// Founders that have not started.
+    fn in_memory(addresses: Vec<String>) -> Self {
+        Self {
+            addresses,
             folder: None,
             timing: "default",
-            access,
-            forming: Forming::Discovery { ttl_max },
+            access: Access::default(),
+            forming: Forming::Founders,
             processes: Vec::new(),
             network: None,
-        };
-        cluster.start_agents()
+            wrapper: Vec::new(),
+        }
     }
 
     fn start_agents(mut self) -> Self {
@@ -176,6 +190,10 @@ impl ProcessCluster {
         if let Some(network) = &self.network {
             command = network.command(at, command.get_program());
         }
+        if let Some((program, arguments)) = self.wrapper.split_first() {
+            let agent = mem::replace(&mut command, Command::new(program));
+            command.args(arguments).arg(agent.get_program());
+        }
         command.args([AGENT_ARG, &at.to_string(), &self.addresses.join(","), &folder, self.timing]);
         command.arg(json!(self.access).to_string()).arg(json!(self.forming).to_string());
         // Some commands take many minutes.
@@ -184,6 +202,11 @@ impl ProcessCluster {
 
     pub(crate) fn addresses(&self) -> &[String] {
         &self.addresses
+    }
+
+    #[cfg(feature = "instructions")]
+    pub(crate) fn process_ids(&self) -> impl Iterator<Item = u32> {
+        self.processes.iter().map(|agent| agent.0.process.id())
     }
 
     /// Kills an agent with SIGKILL. After that, only methods for one of the other agents work.

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use super::{Lease, LeaseContext, LeaseRequest, LeaseState, terms::GRACE_PERIOD};
+use super::{Kind, Lease, LeaseContext, LeaseRequest, LeaseState, terms::GRACE_PERIOD};
 use crate::{
     expiry::holder::{LeaseLost, LossReason},
     runtime::{self, clock::Clock, lock},
@@ -129,7 +129,7 @@ impl Lease {
     /// Starts the task that ends this lease without progress.
     pub(super) fn follow_progress(&mut self, progress: Arc<Progress>) {
         self.state.set_progress(progress.clone());
-        self.has_recallers = true;
+        self.kind = Kind::WithRecallers;
 
         let timer = Timer {
             context: self.context.clone(),
@@ -144,7 +144,7 @@ impl Lease {
 
     /// `None` without a limit.
     pub(super) fn progress(&self) -> Option<Arc<Progress>> {
-        if self.has_recallers { self.state.progress() } else { None }
+        if self.kind == Kind::WithRecallers { self.state.progress() } else { None }
     }
 
     pub(super) fn note_progress(&self) {

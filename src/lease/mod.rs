@@ -177,13 +177,20 @@ pub struct Lease {
     has_grace_period: bool,
     /// See [`recall`](Self::recall).
     is_asked_back: AtomicBool,
-    /// Whether `state` has a [`Yielding`](yielding::Yielding) or a [`Progress`](hold_limit::Progress). So other leases take no lock to
-    /// find that out.
-    has_recallers: bool,
-    /// False for the clone in the task of a transfer, whose drop says nothing about the work.
-    is_original: bool,
+    kind: Kind,
     /// Only for the run of a job. The lease that a failed transfer returns shares it.
     run: Option<Arc<job::Run>>,
+}
+
+/// What a [`Lease`] has to do besides the usual.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Plain,
+    /// Its state has a [`Yielding`](yielding::Yielding) or a [`Progress`](hold_limit::Progress). So other leases take no lock to find
+    /// that out.
+    WithRecallers,
+    /// The clone in the task of a transfer, whose drop says nothing about the work.
+    InTransfer,
 }
 
 /// The result of a release.
@@ -215,7 +222,6 @@ impl Lease {
         crate::metrics::add_held_leases(1.0);
         let (needs_release, exit_code) = (AtomicBool::new(true), AtomicI32::new(0));
         let has_grace_period = policy.grace_period().is_some();
-        let (is_asked_back, has_recallers) = (AtomicBool::new(false), false);
         Some(Self {
             context,
             grant,
@@ -223,9 +229,8 @@ impl Lease {
             needs_release,
             exit_code,
             has_grace_period,
-            is_asked_back,
-            has_recallers,
-            is_original: true,
+            is_asked_back: AtomicBool::new(false),
+            kind: Kind::Plain,
             run: None,
         })
     }
@@ -403,7 +408,7 @@ impl Drop for Lease {
 
         // After a failed transfer, this has no effect: another `Lease` has the same id, and its renewals go on.
         self.begin_release(Trigger::Drop, None);
-        if self.is_original {
+        if self.kind != Kind::InTransfer {
             self.state.end_work();
         }
     }

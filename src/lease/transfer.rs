@@ -12,7 +12,7 @@ use std::{
 };
 
 use super::{
-    Lease, RELEASE_TIMEOUT,
+    Kind, Lease, RELEASE_TIMEOUT,
     command_queue::{Command, Reply},
     release_rule::Trigger,
     renewer::{Origin, RenewalPolicy},
@@ -213,8 +213,7 @@ impl Lease {
             is_asked_back: self.is_asked_back.load(Ordering::Acquire).into(),
             run: None,
             has_grace_period: self.has_grace_period,
-            has_recallers: false,
-            is_original: false,
+            kind: Kind::InTransfer,
         }
     }
 

@@ -21,7 +21,7 @@ use self::{
     set_turns::SetTurns,
     short_turns::{SHORT_TURN, ShortTurns},
 };
-use super::{ClusterHandle, Lease};
+use super::{ClusterHandle, Kind, Lease};
 use crate::{
     error::ReadError,
     rpc::ChangeKind,
@@ -164,7 +164,7 @@ impl Lease {
     /// The same with what an earlier lease has found. Its recall stays.
     pub(super) fn follow_waiters(&mut self, yielding: Arc<Yielding>) {
         self.state.set_yielding(yielding.clone());
-        self.has_recallers = true;
+        self.kind = Kind::WithRecallers;
         if yielding.recall.is_cancelled() {
             return;
         }
@@ -179,7 +179,7 @@ impl Lease {
 
     /// `None` unless the request has asked to yield.
     pub(super) fn yielding(&self) -> Option<Arc<Yielding>> {
-        if self.has_recallers { self.state.yielding() } else { None }
+        if self.kind == Kind::WithRecallers { self.state.yielding() } else { None }
     }
 
     /// Whether a waiter has recalled the lease.

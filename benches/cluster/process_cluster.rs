@@ -39,6 +39,7 @@ enum Forming {
 fn timing_of(name: &str) -> Timing {
     match name {
         "fast_lan" => Timing::fast_lan(),
+        "wan" => Timing::wan(),
         _ => Timing::default(),
     }
 }
@@ -149,10 +150,10 @@ impl ProcessCluster {
         Self { folder, timing, access, network, ..Self::in_memory(addresses) }.start_agents()
     }
 
-    /// Starts three agents in memory under a program, such as valgrind.
+    /// Starts three agents in memory under a program, such as valgrind. That slows them down, so they get longer election timeouts.
     #[cfg(feature = "instructions")]
     pub(crate) fn start_under(wrapper: Vec<String>) -> Self {
-        Self { wrapper, ..Self::in_memory(free_addresses(3)) }.start_agents()
+        Self { wrapper, timing: "wan", ..Self::in_memory(free_addresses(3)) }.start_agents()
     }
 
     /// Starts agents that discover each other, and keep their state in memory.

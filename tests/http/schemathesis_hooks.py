@@ -43,14 +43,14 @@ def filter_failure(context: HookContext, failure: Failure, case: Case, response:
     if not isinstance(failure, RejectedPositiveData):
         return True
     detail = response.json()["detail"]
+    # A schema counts characters, and the server counts bytes.
+    if re.search(r"has \d+ bytes", detail):
+        return str([case.query, case.body]).isascii()
     if any(re.search(rule, detail) for rule in DESCRIBED_IN_WORDS.get(response.status_code, [])):
         return False
     # The root of a subtree loses the slashes at its end.
     if "empty" in detail and isinstance(case.body, dict):
         return all(root.strip("/") for root in case.body.get("subtrees") or [])
-    # A schema counts characters, and the server counts bytes.
-    if re.search(r"has \d+ bytes", detail):
-        return str([case.query, case.body]).isascii()
     return True
 
 

@@ -75,7 +75,7 @@ use crate::{
     state_machine::ExpiryCause,
     types::{
         Drift, LeaseId, Moment, Token,
-        block_map::BlockMap,
+        generational_map::GenerationalMap,
         limits::{EXPIRE_RETRY_PAUSE, STALL_TICK, STALL_TOLERANCE, TTL_MAX},
     },
 };
@@ -140,7 +140,7 @@ impl Deadline {
 }
 
 /// A deadline and its lease id, ordered by time.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct DeadlineKey {
     at: u64,
     id: LeaseId,
@@ -158,9 +158,9 @@ pub(crate) struct LeaderExpiry {
     drift: Drift,
     stall_tick: Duration,
     stall_tolerance: Duration,
-    deadlines: BlockMap<LeaseId, Deadline>,
+    deadlines: GenerationalMap<LeaseId, Deadline>,
     /// The same deadlines in the order in which they expire, without those that are being expired.
-    by_time: BlockMap<DeadlineKey, ()>,
+    by_time: GenerationalMap<DeadlineKey, ()>,
     /// `Some` while the lease table may have lease ids from earlier terms that `deadlines` lacks.
     inheritance: Option<Inheritance>,
     /// Added to every stored deadline, in nanoseconds. It never decreases.
@@ -184,8 +184,8 @@ impl LeaderExpiry {
             drift,
             stall_tick: STALL_TICK,
             stall_tolerance: STALL_TOLERANCE,
-            deadlines: BlockMap::default(),
-            by_time: BlockMap::default(),
+            deadlines: GenerationalMap::default(),
+            by_time: GenerationalMap::default(),
             inheritance: Some(Inheritance::since(now)),
             offset: 0,
             latest: now,
@@ -349,8 +349,8 @@ impl LeaderExpiry {
             return None;
         }
         let tick = self.last_wake + if self.inheritance.is_some() { STEP_PAUSE } else { self.stall_tick };
-        match self.by_time.first() {
-            Some((key, ())) if self.paused_since.is_none() => Some(tick.min(self.moment(key.at))),
+        match self.by_time.first_if(|key| self.moment(key.at) < tick) {
+            Some(key) if self.paused_since.is_none() => Some(self.moment(key.at)),
             _ => Some(tick),
         }
     }
@@ -413,10 +413,9 @@ impl LeaderExpiry {
         if self.paused_since.is_some() {
             return expired;
         }
-        while expired.len() < max {
-            let first = self.by_time.first().map(|(key, ())| *key);
-            let Some(key) = first.filter(|key| self.moment(key.at) <= now) else { break };
-            self.by_time.remove(&key);
+        while expired.len() < max
+            && let Some(key) = self.by_time.pop_first_if(|key| moment(key.at, self.offset) <= now)
+        {
             if let Some(deadline) = self.deadlines.get_mut(&key.id) {
                 deadline.state = DeadlineState::Expiring;
                 expired.push((key.id, deadline.token()));
@@ -447,10 +446,10 @@ impl LeaderExpiry {
         self.deadlines.is_empty() && self.inheritance.is_none()
     }
 
-    /// Replaces a deadline, and moves it to this time.
+    /// Replaces a deadline, and moves it to this time. It has lasted until now, so it will probably stay.
     fn reschedule(&mut self, id: LeaseId, deadline: Deadline, at: u64) {
         self.by_time.remove(&DeadlineKey { at: deadline.at, id });
-        self.by_time.insert(DeadlineKey { at, id }, ());
+        self.by_time.promote().insert(DeadlineKey { at, id }, ());
         self.deadlines.insert(id, Deadline { at, ..deadline });
     }
 
@@ -484,8 +483,12 @@ impl LeaderExpiry {
 
     /// The moment of a stored deadline.
     fn moment(&self, at: u64) -> Moment {
-        Moment::from_nanos(at.saturating_add(self.offset))
+        moment(at, self.offset)
     }
+}
+
+fn moment(at: u64, offset: u64) -> Moment {
+    Moment::from_nanos(at.saturating_add(offset))
 }
 
 fn whole_ms(span: Duration) -> u32 {

@@ -5,14 +5,14 @@
 //! waits for all of them.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use tokio_util::sync::CancellationToken;
 
 use super::acquire::LeaseContext;
-use crate::types::{LeaseId, Name};
+use crate::types::{LeaseId, Name, generational_map::GenerationalTree};
 
 /// See the module's documentation.
 #[derive(Default)]
@@ -22,7 +22,7 @@ pub(crate) struct PendingReleases {
 
 /// A release gets a token when someone waits for it, and cancels it at its end. A set has no name here, and counts as overlapping
 /// everything. Names are known by their hashes, which are quicker to compare. A collision only makes a caller wait for one more release.
-type Releases = BTreeMap<(Option<u32>, LeaseId), Option<CancellationToken>>;
+type Releases = GenerationalTree<(Option<u32>, LeaseId), Option<CancellationToken>>;
 
 fn key(name: Option<&Name>, id: LeaseId) -> (Option<u32>, LeaseId) {
     (name.map(|name| crc32fast::hash(name.as_str().as_bytes())), id)
@@ -52,6 +52,7 @@ impl PendingReleases {
     pub(super) async fn wait(&self, name: Option<&Name>) {
         let pending: Vec<_> = {
             let mut releases = self.lock();
+            let releases = releases.promote();
             let token = |end: &mut Option<CancellationToken>| end.get_or_insert_default().clone();
             let mut of = |name: Option<&Name>| -> Vec<_> {
                 let id = |bits| key(name, LeaseId::from_bits(bits));
@@ -72,7 +73,7 @@ impl PendingReleases {
 impl PendingRelease {
     pub(super) fn begin(context: &Arc<LeaseContext>, name: Option<&Name>, id: LeaseId) -> Self {
         let key = key(name, id);
-        context.renewer.pending_releases.lock().entry(key).or_default();
+        context.renewer.pending_releases.lock().get_or_insert_default(key);
         Self { context: context.clone(), name: name.cloned(), key }
     }
 

@@ -3,7 +3,10 @@
 //! Renewals that are due at about the same time form a group, and are sent in one message. The schedule sorts the
 //! groups, not the single renewals. This takes 16 bytes for each renewal instead of 40, and far fewer allocations.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    time::Duration,
+};
 
 use crate::types::{LeaseId, Moment};
 
@@ -20,8 +23,8 @@ const OVERFLOW: Duration = Duration::from_micros(1);
 
 #[derive(Debug)]
 struct Group {
-    /// Never empty.
-    ids: Vec<LeaseId>,
+    /// Never empty. Short leases end in about the order in which they have come, so a search from the front is short.
+    ids: VecDeque<LeaseId>,
     /// The shortest and the longest ttl of all renewals that have ever joined the group.
     shortest_ttl: Duration,
     longest_ttl: Duration,
@@ -43,7 +46,7 @@ pub(super) struct RenewalSchedule {
     groups: BTreeMap<Moment, Group>,
     /// Empty vectors of past groups, for new groups. Otherwise one thread would free vectors while another allocates
     /// new ones, and the process would need twice the memory.
-    spare: Vec<Vec<LeaseId>>,
+    spare: Vec<VecDeque<LeaseId>>,
 }
 
 impl RenewalSchedule {
@@ -66,7 +69,7 @@ impl RenewalSchedule {
             shortest_ttl: ttl,
             longest_ttl: ttl,
         });
-        group.ids.push(id);
+        group.ids.push_back(id);
         group.shortest_ttl = group.shortest_ttl.min(ttl);
         group.longest_ttl = group.longest_ttl.max(ttl);
         due
@@ -76,7 +79,7 @@ impl RenewalSchedule {
     pub(super) fn remove(&mut self, id: &LeaseId, due: Moment) {
         let Some(group) = self.groups.get_mut(&due) else { return };
         if let Some(at) = group.ids.iter().position(|other| other == id) {
-            group.ids.swap_remove(at);
+            group.ids.swap_remove_front(at);
         }
         if group.ids.is_empty() {
             let empty = std::mem::take(&mut group.ids);
@@ -85,7 +88,7 @@ impl RenewalSchedule {
         }
     }
 
-    fn keep_spare(&mut self, empty: Vec<LeaseId>) {
+    fn keep_spare(&mut self, empty: VecDeque<LeaseId>) {
         if self.spare.len() < SPARE_MAX {
             self.spare.push(empty);
         }

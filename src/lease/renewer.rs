@@ -27,7 +27,6 @@ mod stop;
 mod waiters;
 
 use std::{
-    collections::BTreeSet,
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
     time::Duration,
 };
@@ -54,7 +53,7 @@ use crate::{
     expiry::holder::{LossReason, RENEWALS_PER_TTL},
     rpc::{Call, RenewRejection, RenewResult},
     runtime::{self, Host, clock::Clock, injected_bug::injected, watch},
-    types::{LeaseId, Moment, Name, block_map::BlockMap, ceil_ms, limits::RENEW_MAX},
+    types::{LeaseId, Moment, Name, ceil_ms, generational_map::GenerationalMap, limits::RENEW_MAX},
 };
 
 /// The longest sleep. While the machine is suspended, the clock goes on but timers don't.
@@ -80,9 +79,9 @@ pub(crate) struct Renewer {
 
 #[derive(Default)]
 struct RenewerState {
-    entries: BlockMap<LeaseId, RenewalEntry>,
+    entries: GenerationalMap<LeaseId, RenewalEntry>,
     /// The ids of the acquires that have not returned: on their way, in a queue, or granted and not yet confirmed.
-    requested: BTreeSet<LeaseId>,
+    requested: GenerationalMap<LeaseId, ()>,
     schedule: RenewalSchedule,
     /// The number of the last message.
     last_message: u64,
@@ -262,7 +261,7 @@ impl RenewalEntry {
 
 impl RenewerState {
     fn ids(&self) -> Vec<LeaseId> {
-        self.entries.iter().map(|(id, _)| *id).collect()
+        self.entries.keys().copied().collect()
     }
 
     /// Puts the next renewal of the entry into the schedule.
@@ -329,7 +328,7 @@ impl Renewer {
 
         let mut state = self.lock();
         let is_stopping = state.is_stopped || policy.has_grace_period && self.is_recalling();
-        let is_accepted = !is_stopping && (origin != Origin::Request || state.requested.remove(&id));
+        let is_accepted = !is_stopping && (origin != Origin::Request || state.requested.remove(&id).is_some());
         if is_accepted {
             // A lease without automatic renewals is meant to expire, so its end needs no warning. With a watchdog it
             // needs one, because that end may kill the process.
@@ -348,7 +347,7 @@ impl Renewer {
 
     /// Notes an acquire before it is sent. So a stop cancels it, wherever its future is.
     pub(super) fn add_request(&self, id: LeaseId) {
-        self.lock().requested.insert(id);
+        self.lock().requested.insert(id, ());
     }
 
     pub(super) fn remove_request(&self, id: &LeaseId) {
@@ -378,7 +377,7 @@ impl Renewer {
 
     /// Whether there are leases or waiters.
     pub(crate) fn has_entries(&self) -> bool {
-        self.lock().entries.iter().next().is_some()
+        !self.lock().entries.is_empty()
     }
 
     /// Removes a lease or waiter. Returns false if there was no such entry.

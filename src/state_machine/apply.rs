@@ -75,6 +75,12 @@ impl LeaseTable {
         self.applied = index;
         let ctx = &mut ApplyContext { index, term, wall_unix_ms: entry.wall_unix_ms, events };
         let (first_event, had_waiting_sets) = (ctx.events.len(), !self.sets.waiters.is_empty());
+
+        // A set looks at the names below its subtrees, perhaps many times.
+        if had_waiting_sets || entry.command.acquire().is_some_and(|acquire| acquire.set.is_some()) {
+            self.names.promote();
+        }
+
         let outcome = match &entry.command {
             Command::Bootstrap { tokens_above, has_no_predecessor } => {
                 if !has_no_predecessor {

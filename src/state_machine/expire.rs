@@ -131,7 +131,7 @@ impl LeaseTable {
             delay_ms,
         });
         let started_at_index = ctx.index;
-        Arc::make_mut(self.names.entry(name.clone()).or_default()).lock_delay =
+        Arc::make_mut(self.names.get_or_insert_default(name.clone())).lock_delay =
             Some(Box::new(LockDelay { lease_id, owner, token, delay_ms, started_at_index, key, revocation }));
     }
 

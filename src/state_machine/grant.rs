@@ -30,7 +30,7 @@ impl LeaseTable {
             self.running_jobs.insert(name.clone(), ());
         }
         self.locations.insert(lease.lease_id, LeaseLocation::Holder(name.clone(), token));
-        Arc::make_mut(self.names.entry(name.clone()).or_default()).holders.insert(lease);
+        Arc::make_mut(self.names.get_or_insert_default(name.clone())).holders.insert(lease);
         Some(token)
     }
 

@@ -74,7 +74,7 @@ impl LeaseTable {
         let holders = self.sets.leases.len() + self.check_plain_holders()?;
         let mut waiters = self.sets.waiters.len();
         let mut lock_delays = 0;
-        for (name, state) in &self.names {
+        for (name, state) in self.names.iter() {
             for (ticket, waiter) in state.queue.tickets() {
                 let id = waiter.lease_id;
                 let location = self.locations.get(&id);
@@ -105,7 +105,7 @@ impl LeaseTable {
         })?;
         let listed = self.lock_delays.len();
         require(listed == lock_delays, 1, || format!("{lock_delays} lock delays, listed are {listed}"))?;
-        let mut ids = self.locations.iter().map(|(id, _)| id);
+        let mut ids = self.locations.keys();
         let ended = ids.find(|id| self.tombstones.get(id).is_some() || self.lock_delays.contains_key(id));
         require(ended.is_none(), 3, || format!("{ended:?} holds or waits, and has ended"))
     }
@@ -113,7 +113,7 @@ impl LeaseTable {
     /// Checks that the id of each holder of a plain name points at it, and returns their number.
     fn check_plain_holders(&self) -> Result<usize, Violation> {
         let mut holders = Vec::with_capacity(self.locations.len());
-        for (name, state) in &self.names {
+        for (name, state) in self.names.iter() {
             holders.extend(state.holders.iter().map(|lease| (lease.lease_id, name.as_str(), lease.token)));
         }
 
@@ -168,7 +168,7 @@ impl LeaseTable {
             format!("the running jobs are listed as {:?}", self.running_jobs.keys())
         })?;
         let mut memory = self.check_sets()?;
-        for (name, state) in &self.names {
+        for (name, state) in self.names.iter() {
             let leases = state.holders.iter().map(|lease| (&lease.owner.agent, lease.extra_bytes()));
             let waiters = state.queue.iter().map(|waiter| (&waiter.owner.agent, waiter.extra_bytes()));
             let lock_delay = state.lock_delay.iter().map(|lock_delay| (&lock_delay.owner.agent, 0));
@@ -203,7 +203,7 @@ impl LeaseTable {
 
     /// Checks invariant 7.
     fn check_order(&self) -> Result<(), Violation> {
-        for (name, state) in &self.names {
+        for (name, state) in self.names.iter() {
             let granted = state.holders.iter().map(|lease| lease.granted_at_index);
             let delayed = state.lock_delay.iter().map(|lock_delay| lock_delay.started_at_index);
             for index in granted.chain(delayed) {
@@ -228,7 +228,7 @@ impl LeaseTable {
 
     /// Checks invariant 8.
     fn check_modes(&self) -> Result<(), Violation> {
-        for (name, state) in &self.names {
+        for (name, state) in self.names.iter() {
             let count = state.holders.len();
             let has_delay = state.lock_delay.is_some();
             require(!state.is_unused() && (count == 0 || !has_delay), 8, || {

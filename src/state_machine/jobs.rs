@@ -11,9 +11,8 @@ use serde::{Deserialize, Serialize};
 use super::{
     LeaseTable, Outcome, RunInfo,
     listings::{Source, merged},
-    sets::with_prefix,
 };
-use crate::types::Name;
+use crate::types::{Name, generational_map::PrefixMap as _};
 
 /// The format version from which agents list jobs, a job can be retired, and a full table forgets as many runs as a new job needs.
 pub(crate) const JOBS_VERSION: u8 = 8;
@@ -53,8 +52,8 @@ impl LeaseTable {
         now_unix_ms: u64,
     ) -> impl Iterator<Item = JobInfo> + use<'a> {
         let from = after.map_or("", Name::as_str);
-        let running = with_prefix(&self.running_jobs, prefix.to_owned(), from).map(|(name, ())| name);
-        let idle = with_prefix(&self.runs, prefix.to_owned(), from)
+        let running = self.running_jobs.with_prefix(prefix.to_owned(), from).map(|(name, ())| name);
+        let idle = self.runs.with_prefix(prefix.to_owned(), from)
             .filter(|(name, run)| !run.is_retired && !self.running_jobs.contains_key(*name))
             .map(|(name, _)| name);
 

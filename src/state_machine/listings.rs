@@ -3,13 +3,13 @@
 //! Reports show a set under each of its names, and never whole. So old programs see an ordinary holder, an answer stays small,
 //! and a reader learns no name that it may not read.
 
-use std::{collections::BTreeMap, iter::Peekable, ops::Deref};
+use std::{iter::Peekable, ops::Deref};
 
 use super::{
     HolderInfo, LeaseRecord, LeaseTable, Waiter,
-    sets::{Lane, SetIndex, with_prefix},
+    sets::{Lane, SetIndex},
 };
-use crate::types::{Name, SetInfo, Token};
+use crate::types::{Name, SetInfo, Token, generational_map::PrefixMap};
 
 /// A granted lease, as it is seen under one name.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -150,15 +150,15 @@ impl LeaseTable {
     }
 
     /// The names of a listing in order, each with the token or log index at which it goes on.
-    fn page<'a, V>(
-        plain: &'a BTreeMap<Name, V>,
+    fn page<'a, V: 'a>(
+        plain: &'a impl PrefixMap<Name, V>,
         index: &'a SetIndex,
         prefix: &'a str,
         after: Option<(&'a Name, u64)>,
     ) -> impl Iterator<Item = (Name, u64)> + 'a {
         let from = after.map_or("", |(name, _)| name.as_str());
         let itself = Name::new(prefix).ok().filter(|_| prefix >= from);
-        let plain = with_prefix(plain, prefix.to_owned(), from).map(|(name, _)| name.clone());
+        let plain = plain.with_prefix(prefix.to_owned(), from).map(|(name, _)| name.clone());
         let [names, roots] = index.names_with_prefix(prefix, from);
         let sources: [Source<'a, Name>; 3] =
             [Box::new(itself.into_iter().chain(plain)), Box::new(names.cloned()), Box::new(roots.cloned())];

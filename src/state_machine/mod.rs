@@ -114,10 +114,7 @@ mod scenarios;
 #[path = "tests/testing.rs"]
 mod testing;
 
-use std::{
-    collections::{BTreeMap, btree_map},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
@@ -161,7 +158,7 @@ use self::{
 pub(crate) use self::{rare_options::RareOptions, slots::AHEAD_MS_MAX};
 use crate::types::{
     AgentName, LeaseId, Mode, Name, Token,
-    block_map::BlockMap,
+    generational_map::{GenerationalMap, GenerationalTree},
     limits::{ENDED_IDS_MAX, LEASES_MAX, RUNS_MAX, WAITERS_PER_NAME_MAX},
 };
 
@@ -182,13 +179,13 @@ pub(crate) struct LeaseTable {
     origin: Origin,
     /// Every name with a plain holder, a lock delay or a plain waiter. A [`TableSnapshot`] shares the values: use
     /// [`Arc::make_mut`] to change one.
-    names: BTreeMap<Name, Arc<NameState>>,
+    names: GenerationalTree<Name, Arc<NameState>>,
     /// The keys of `names` that have a queue.
     queued_names: BTreeMap<Name, ()>,
     sets: Sets,
     programs: ProgramIndex,
     /// Where to find each lease id that holds or waits. It shares the names' text with `names`.
-    locations: BlockMap<LeaseId, LeaseLocation>,
+    locations: GenerationalMap<LeaseId, LeaseLocation>,
     /// The names with a lock delay, by the lease id whose expiry started it.
     lock_delays: BTreeMap<LeaseId, Name>,
     /// The ids in `locations` and `lock_delays`.
@@ -295,10 +292,10 @@ impl Default for TableLimits {
 impl LeaseTable {
     /// Takes a lease, a waiter or the lock delay from a name. A name that has nothing left leaves the table.
     fn take_from<T>(&mut self, name: &Name, take: impl FnOnce(&mut NameState) -> Option<T>) -> Option<T> {
-        let btree_map::Entry::Occupied(mut state) = self.names.entry(name.clone()) else { return None };
-        let taken = take(Arc::make_mut(state.get_mut()));
-        if state.get().is_unused() {
-            state.remove();
+        let state = self.names.get_mut(name)?;
+        let taken = take(Arc::make_mut(state));
+        if state.is_unused() {
+            self.names.remove(name);
         }
         taken
     }

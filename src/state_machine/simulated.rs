@@ -56,7 +56,7 @@ impl LeaseTable {
     }
 
     fn forget_waiters(&mut self) {
-        for (name, state) in &mut self.names {
+        for (name, state) in self.names.promote() {
             for waiter in std::mem::take(&mut Arc::make_mut(state).queue).iter() {
                 self.usage.remove(name, &waiter.owner, waiter.extra_bytes());
                 if waiter.options.period_ms > 0 {
@@ -67,7 +67,7 @@ impl LeaseTable {
             }
         }
         self.queued_names.clear();
-        self.names.retain(|_, state| !state.is_unused());
+        self.names.promote().retain(|_, state| !state.is_unused());
         self.waiter_count = self.sets.waiters.len();
     }
 }

@@ -42,6 +42,7 @@ use crate::{
     codec::{CodecError, Since, decode, encode},
     types::{
         Name, Token,
+        generational_map::GenerationalTree,
         limits::{SNAPSHOT_RECORDS_MAX, SNAPSHOT_SETS_MAX},
     },
 };
@@ -116,7 +117,7 @@ type BorrowedRecord<'a> = Record<(&'a Name, &'a LeaseRecord), (&'a Name, &'a Wai
 #[derive(Debug)]
 pub(crate) struct TableSnapshot {
     header: Header,
-    names: BTreeMap<Name, Arc<NameState>>,
+    names: GenerationalTree<Name, Arc<NameState>>,
     tombstones: TombstoneList,
     runs: BTreeMap<Name, Run>,
     set_leases: Vec<Arc<SetLease>>,
@@ -292,7 +293,7 @@ impl LeaseTable {
             self.usage.add_run();
             self.running_jobs.insert(name.clone(), ());
         }
-        let holders = &mut Arc::make_mut(self.names.entry(name).or_default()).holders;
+        let holders = &mut Arc::make_mut(self.names.promote().entry(name).or_default()).holders;
         if holders.iter().next_back().is_some_and(|last| last.token >= token) {
             return Err(contradiction(format!("the lease {id} is not in the order of the tokens")));
         }
@@ -303,7 +304,7 @@ impl LeaseTable {
     /// Enters the holders of all plain names into the indexes, in the order of their ids.
     fn index_holders(&mut self) -> Result<(), SnapshotError> {
         let mut holders = Vec::with_capacity(self.names.values().map(|state| state.holders.len()).sum());
-        for (name, state) in &self.names {
+        for (name, state) in self.names.iter() {
             for lease in state.holders.iter() {
                 holders.push((lease.lease_id, name.clone(), lease.token, lease.ttl_ms));
             }
@@ -311,8 +312,8 @@ impl LeaseTable {
         holders.sort_unstable_by_key(|(id, ..)| *id);
 
         for (id, name, token, ttl_ms) in holders {
-            self.by_ttl.insert(ttl_ms, id);
-            if self.locations.insert(id, LeaseLocation::Holder(name, token)).is_some() {
+            self.by_ttl.restore(ttl_ms, id);
+            if self.locations.promote().insert(id, LeaseLocation::Holder(name, token)).is_some() {
                 return Err(contradiction(format!("the lease id {id} appears twice")));
             }
         }
@@ -324,7 +325,7 @@ impl LeaseTable {
         self.usage.memory += entry_memory(&name, &lock_delay.owner.agent, 0);
         self.by_ttl.insert(lock_delay.delay_ms, id);
         let id_appears_twice = self.lock_delays.insert(id, name.clone()).is_some();
-        let state = Arc::make_mut(self.names.entry(name).or_default());
+        let state = Arc::make_mut(self.names.promote().entry(name).or_default());
         if id_appears_twice || state.lock_delay.replace(Box::new(lock_delay)).is_some() {
             return Err(contradiction(format!("the lock delay of {id}, or its name, appears twice")));
         }

@@ -61,12 +61,18 @@ impl<K: Ord + Copy, V> BlockMap<K, V> {
     }
 
     pub(crate) fn get(&self, key: &K) -> Option<&V> {
+        if self.is_empty() {
+            return None;
+        }
         let (_, block) = self.blocks.range(..=*key).next_back()?;
         let at = find(block, key).ok()?;
         block.get(at).map(|(_, value)| value)
     }
 
     pub(crate) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
+        if self.is_empty() {
+            return None;
+        }
         let (_, block) = self.blocks.range_mut(..=*key).next_back()?;
         let at = find(block, key).ok()?;
         block.get_mut(at).map(|(_, value)| value)

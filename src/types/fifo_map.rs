@@ -8,14 +8,9 @@
 //! The hash function has a random key, because others choose the ids. It decides only how long a search takes. No result and no
 //! order depends on it, so replicas stay equal (rule L8), and simulations can be replayed.
 
-#![expect(clippy::disallowed_types, reason = "no result depends on the key of the hash function")]
+use std::{collections::VecDeque, fmt, hash::BuildHasher as _, sync::Arc};
 
-use std::{
-    collections::VecDeque,
-    fmt,
-    hash::{BuildHasher as _, RandomState},
-    sync::Arc,
-};
+use foldhash::quality::RandomState;
 
 use super::LeaseId;
 
@@ -100,7 +95,7 @@ impl<V: Copy> FifoMap<V> {
             newest,
             buckets: vec![newest; count],
             links: vec![Link::default(); count],
-            hasher: RandomState::new(),
+            hasher: RandomState::default(),
         }
     }
 

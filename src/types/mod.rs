@@ -5,6 +5,7 @@ mod cluster_name;
 mod delays;
 mod diagnostic;
 pub(crate) mod fifo_map;
+pub(crate) mod generational_map;
 mod id;
 pub(crate) mod limits;
 pub mod look_alike;

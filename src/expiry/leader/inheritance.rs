@@ -90,8 +90,8 @@ impl LeaderExpiry {
         if !target.renewable {
             deadline.state = DeadlineState::NotRenewable;
         }
-        self.by_time.insert(DeadlineKey { at, id }, ());
-        self.deadlines.insert(id, deadline);
+        self.by_time.promote().insert(DeadlineKey { at, id }, ());
+        self.deadlines.promote().insert(id, deadline);
     }
 }
 

@@ -165,7 +165,7 @@ impl Renewer {
         });
 
         self.wake.notify_one();
-        (held, std::mem::take(&mut state.requested).into_iter().collect())
+        (held, std::mem::take(&mut state.requested).keys().copied().collect())
     }
 
     /// Waits a moment for the program to give these leases up. Warns of those that it keeps.

@@ -80,7 +80,7 @@ impl Renewer {
     /// Whether the id is that of a lease, a waiter, or an acquire that is on its way.
     pub(in crate::lease) fn holds_or_requests(&self, id: &LeaseId) -> bool {
         let state = self.lock();
-        state.entries.get(id).is_some() || state.requested.contains(id)
+        state.entries.get(id).is_some() || state.requested.get(id).is_some()
     }
 
     /// Adds a waiter, which is renewed until the returned handle is dropped. Its request was sent at `sent`.

@@ -6,12 +6,11 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     mem::take,
-    ops::Bound,
 };
 
 use crate::{
     runtime::injected_bug::injected,
-    types::{Mode, Name, NameSet, SetMember, roots_above},
+    types::{Mode, Name, NameSet, SetMember, generational_map::PrefixMap, roots_above},
 };
 
 /// For each name and each subtree, the keys of the sets that contain it, in ascending order.
@@ -136,24 +135,14 @@ impl<'a> Lane<'a> {
     }
 }
 
-/// The entries of a map whose names begin with this text.
-pub(crate) fn with_prefix<'a, V>(
-    map: &'a BTreeMap<Name, V>,
-    prefix: String,
-    from: &str,
-) -> impl Iterator<Item = (&'a Name, &'a V)> + use<'a, V> {
-    let entries = map.range::<str, _>((Bound::Included(from.max(&prefix)), Bound::Unbounded));
-    entries.take_while(move |(name, _)| name.as_str().starts_with(&prefix))
-}
-
 /// The entries of a map that are below a subtree's root. None for a plain name.
-pub(super) fn below<'a, V>(
-    map: &'a BTreeMap<Name, V>,
+pub(super) fn below<'a, V: 'a, M: PrefixMap<Name, V>>(
+    map: &'a M,
     member: &SetMember,
-) -> impl Iterator<Item = (&'a Name, &'a V)> + use<'a, V> {
+) -> impl Iterator<Item = (&'a Name, &'a V)> + use<'a, V, M> {
     let is_subtree = member.is_subtree;
     injected!(ForgottenDescendant => let is_subtree = false);
-    is_subtree.then(|| with_prefix(map, format!("{}/", member.name), "")).into_iter().flatten()
+    is_subtree.then(|| map.with_prefix(format!("{}/", member.name), "")).into_iter().flatten()
 }
 
 impl SetIndex {
@@ -221,6 +210,6 @@ impl SetIndex {
         from: &str,
     ) -> [impl Iterator<Item = &'a Name> + use<'a>; 2] {
         [&self.names, &self.subtrees]
-            .map(|map| with_prefix(map, prefix.to_owned(), from).map(|(name, _)| name))
+            .map(|map| map.with_prefix(prefix.to_owned(), from).map(|(name, _)| name))
     }
 }

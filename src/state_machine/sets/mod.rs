@@ -47,7 +47,7 @@ use serde::{Deserialize, Serialize};
 pub(super) use self::sweep::Graph;
 pub(crate) use self::{conflicts::Demand, obstacles::Chains, sweep::Sweep};
 pub(super) use self::{
-    index::{Lane, SetIndex, with_prefix},
+    index::{Lane, SetIndex},
     old_rule::ProgramIndex,
     turns::Freed,
 };

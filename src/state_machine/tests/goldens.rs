@@ -499,7 +499,7 @@ fn forge(change: impl Fn(&mut ForgedSnapshot)) -> SnapshotError {
     };
     let leases = table.leases("", None).map(|l| (l.name.clone(), l.lease.clone())).collect();
     let delayed = Name::new("delayed").unwrap();
-    let lock_delay = (**table.names[&delayed].lock_delay.as_ref().unwrap()).clone();
+    let lock_delay = (**table.names.get(&delayed).unwrap().lock_delay.as_ref().unwrap()).clone();
     let waiters = table.waiters(&name()).map(|w| (name(), Waiter::clone(&w))).collect();
     let lock_delays = vec![(delayed, lock_delay)];
     let mut forged = ForgedSnapshot { header, leases, lock_delays, waiters };

@@ -8,16 +8,16 @@
 //! - It may miss a lease. `apply` doesn't.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     ops::{Bound, Deref},
 };
 
 use crate::{
     state_machine::{
         LeaseRecord, LeaseTable,
-        sets::{Demand, Lane, with_prefix},
+        sets::{Demand, Lane},
     },
-    types::{Name, SetMember, Token, roots_above},
+    types::{Name, SetMember, Token, generational_map::PrefixMap, roots_above},
 };
 
 /// The number of items that are copied under one lock.
@@ -56,8 +56,8 @@ fn names_behind<'a>(names: impl Iterator<Item = &'a Name>, last: Option<&Name>) 
     names.filter(|name| Some(*name) != last).take(SLICE).cloned().collect()
 }
 
-fn keys_behind<V>(map: &BTreeMap<Name, V>, prefix: &str, last: Option<&Name>) -> Vec<Name> {
-    let entries = with_prefix(map, prefix.to_owned(), last.map_or("", Name::as_str));
+fn keys_behind<V>(map: &impl PrefixMap<Name, V>, prefix: &str, last: Option<&Name>) -> Vec<Name> {
+    let entries = map.with_prefix(prefix.to_owned(), last.map_or("", Name::as_str));
     names_behind(entries.map(|(name, _)| name), last)
 }
 

@@ -124,19 +124,21 @@ impl PastEventKind {
 
     /// The [size](PastEvent::size) of its event, without the names.
     fn size(&self) -> usize {
-        const FIXED: usize = 256;
         match self {
             Self::NotAcquired(reason)
             | Self::Revoked { reason, .. }
             | Self::Ended { reason: EndReason::Revoked(Revocation { reason, .. }), .. } => {
-                FIXED + reason.len()
+                PastEvent::FIXED_SIZE + reason.len()
             }
-            _ => FIXED,
+            _ => PastEvent::FIXED_SIZE,
         }
     }
 }
 
 impl PastEvent {
+    /// The [size](Self::size) of an event without its texts.
+    pub(crate) const FIXED_SIZE: usize = 256;
+
     /// Converts an event of the lease table: one for each of its names, or none if it says nothing new.
     pub(crate) fn of_event(index: u64, wall_unix_ms: u64, event: &Event) -> impl Iterator<Item = Self> + '_ {
         event.names().filter_map(move |(name, set)| {
@@ -155,20 +157,15 @@ impl PastEvent {
         })
     }
 
-    /// Appends the encoding of the one event that [`of_event`](Self::of_event) makes of an event without a set and a cause, and copies no
-    /// name for that. Returns its [size](Self::size), or `None` if there is no such event.
+    /// The encoding of an event of the log that has no set and no cause.
     pub(crate) fn encode_plain(
         index: u64,
         time: DateTime<Utc>,
-        event: &Event,
-        bytes: &mut Vec<u8>,
-    ) -> Option<usize> {
-        let (name, (agent, kind)) = event.name().zip(PastEventKind::new(event, None))?;
-        codec::encode_into(
-            &(time.timestamp_millis(), Some(index), None::<&AgentName>, name, agent, &kind),
-            bytes,
-        );
-        Some(kind.size() + name.as_str().len() + agent.as_str().len())
+        name: &str,
+        agent: &str,
+        kind: &PastEventKind,
+    ) -> Vec<u8> {
+        codec::encode(&(time.timestamp_millis(), Some(index), None::<&AgentName>, name, agent, kind))
     }
 
     /// The events that several agents know, in the order in which they happened.

@@ -3,7 +3,7 @@
 //! A busy agent adds and removes a hundred thousand log entries and events each second, and rarely reads an old one. As values they
 //! would take more memory, and each would keep small allocations that are slow to free when they have left the processor's cache.
 //!
-//! So old log entries, the events for watches and the history stay encoded in memory, in blocks that are used again.
+//! So old log entries, the events for watches and the history stay in memory as bytes, in blocks that are used again.
 
 use std::{collections::VecDeque, ops::Range};
 
@@ -67,21 +67,27 @@ impl<H> RecordQueue<H> {
     }
 
     pub(crate) fn push_back(&mut self, header: H, bytes: &[u8]) {
-        let start = match self.blocks.back_mut().filter(|block| block.len() + bytes.len() <= BLOCK_BYTES) {
-            Some(block) => {
-                block.extend_from_slice(bytes);
-                block.len() - bytes.len()
-            }
+        self.push_joined(header, [bytes]);
+    }
+
+    /// Adds one record with the bytes of these parts.
+    pub(crate) fn push_joined<const N: usize>(&mut self, header: H, parts: [&[u8]; N]) {
+        let len: usize = parts.iter().map(|part| part.len()).sum();
+        let block = match self.blocks.back_mut().filter(|block| block.len() + len <= BLOCK_BYTES) {
+            Some(block) => block,
             None => {
-                let spare = if bytes.len() <= BLOCK_BYTES { self.spare_blocks.pop() } else { None };
-                let mut block = spare.unwrap_or_else(|| Vec::with_capacity(bytes.len().max(BLOCK_BYTES)));
-                block.extend_from_slice(bytes);
-                self.blocks.push_back(block);
-                0
+                let spare = if len <= BLOCK_BYTES { self.spare_blocks.pop() } else { None };
+                self.blocks.push_back_mut(spare.unwrap_or_else(|| Vec::with_capacity(len.max(BLOCK_BYTES))))
             }
         };
+
+        let start = block.len() as u32;
+        for part in parts {
+            block.extend_from_slice(part);
+        }
+
         let block = self.first_block.wrapping_add(self.blocks.len() as u32 - 1);
-        self.records.push_back(Record { header, block, start: start as u32 });
+        self.records.push_back(Record { header, block, start });
     }
 
     /// Removes the oldest record, and returns its header.

@@ -20,7 +20,7 @@ use std::{
 use tokio::sync::Notify;
 
 use super::{
-    encoded_events::{EncodedEvent, EncodedEvents, EventClass, decode},
+    history_events::{HistoryEvent, HistoryEvents, EventClass, decode},
     history_gaps::HistoryGaps,
     recent_events::SharedEvents,
 };
@@ -54,7 +54,7 @@ pub(crate) struct HistoryLog {
 #[derive(Default)]
 struct HistoryState {
     /// In the order in which this agent learned of them.
-    events: EncodedEvents,
+    events: HistoryEvents,
     gaps: HistoryGaps,
     /// The events of the log up to this index are known.
     last_index: u64,
@@ -70,7 +70,7 @@ impl HistoryState {
     }
 
     /// `push` adds events.
-    fn push_with(&mut self, push: impl FnOnce(&mut EncodedEvents)) {
+    fn push_with(&mut self, push: impl FnOnce(&mut HistoryEvents)) {
         let before = self.events.len();
         push(&mut self.events);
         self.unwritten += self.events.len() - before;
@@ -90,12 +90,12 @@ impl HistoryState {
     }
 
     /// The next events for the file, and whether they are the first of a new one.
-    fn take_unwritten(&mut self) -> (EncodedEvents, bool) {
+    fn take_unwritten(&mut self) -> (HistoryEvents, bool) {
         let replaces = std::mem::take(&mut self.needs_new_file);
         let start = if replaces { 0 } else { self.events.len().saturating_sub(self.unwritten) };
         let end = self.events.len().min(start + EVENTS_PER_WRITE);
         self.unwritten = self.events.len() - end;
-        let mut events = EncodedEvents::default();
+        let mut events = HistoryEvents::default();
         (start..end).for_each(|position| events.push_from(&self.events, position));
         (events, replaces)
     }
@@ -196,10 +196,10 @@ impl HistoryLog {
             (&other.agent, &other.kind) == (&event.agent, &event.kind)
                 && age.to_std().is_ok_and(|age| age < REPEATED_REASON_PAUSE)
         };
-        let is_repeated = |other: EncodedEvent<'_>| {
+        let is_repeated = |other: HistoryEvent<'_>| {
             other.summary.class == EventClass::NotInLog
-                && other.name == event.name.as_str().as_bytes()
-                && decode(other.record).is_some_and(is_same)
+                && other.name() == event.name.as_str().as_bytes()
+                && other.decode().is_some_and(is_same)
         };
         if !self.lock().events.iter().rev().take(REPEATED_REASONS_MAX).any(is_repeated) {
             // The events before this one come first.
@@ -215,11 +215,11 @@ impl HistoryLog {
         self.collect();
         let state = self.lock();
         let since = time_of(since_unix_ms).timestamp_millis();
-        let is_wanted = |event: &EncodedEvent<'_>| {
-            event.summary.unix_ms >= since && filter.matches(event.name, event.summary.is_subtree)
+        let is_wanted = |event: &HistoryEvent<'_>| {
+            event.summary.unix_ms >= since && filter.matches(event.name(), event.summary.is_subtree)
         };
         let (mut found, mut bytes) = (Vec::new(), 0);
-        for mut event in state.events.iter().rev().filter(is_wanted).filter_map(|event| decode(event.record))
+        for mut event in state.events.iter().rev().filter(is_wanted).filter_map(|event| event.decode())
         {
             event.name = filter.reported_name(&event.name, event.set.as_ref()).unwrap_or(event.name);
             bytes += event.size();
@@ -277,7 +277,7 @@ impl HistoryLog {
                 file.begin_replacement()?;
                 file.append([gaps])?;
             }
-            file.append(events.iter().map(|event| event.record))?;
+            file.append(events.iter().filter_map(|event| event.encode()))?;
             if events.len() < EVENTS_PER_WRITE {
                 return file.finish_replacement();
             }
@@ -295,7 +295,7 @@ impl HistoryLog {
         let last_index = events.iter().filter_map(|event| event.index).max().unwrap_or(0);
         // Requests may have been refused already, and old entries applied again.
         let HistoryState { events: new, last_index: new_last_index, .. } = std::mem::take(&mut *state);
-        let mut new: Vec<_> = new.iter().filter_map(|event| decode(event.record)).collect();
+        let mut new: Vec<_> = new.iter().filter_map(|event| event.decode()).collect();
         new.retain(|event| event.index.is_none_or(|index| index > last_index));
         let unwritten = new.len();
 
@@ -354,7 +354,7 @@ mod tests {
     }
 
     fn decoded(state: &HistoryState) -> Vec<PastEvent> {
-        state.events.iter().map(|event| decode(event.record).unwrap()).collect()
+        state.events.iter().map(|event| event.decode().unwrap()).collect()
     }
 
     #[test]

@@ -76,7 +76,7 @@ impl HistoryGaps {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::agent::events::encoded_events;
+    use crate::agent::events::history_events;
 
     #[test]
     fn record_keeps_its_bytes_and_is_no_event() {
@@ -87,7 +87,7 @@ mod tests {
 
         gaps.add(7, 5);
         let record = gaps.encode();
-        assert_eq!(encoded_events::decode(&record), None);
+        assert_eq!(history_events::decode(&record), None);
         assert_eq!(HistoryGaps::decode(&record), Some(gaps));
     }
 }

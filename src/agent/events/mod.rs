@@ -4,14 +4,16 @@
 //! | --- | --- |
 //! | `apply_notifier.rs` | passes each applied entry to the lessor, to this agent's leases, and to waiters |
 //! | `history_gaps.rs` | up to when events may be missing in the history |
+//! | `plain_event.rs` | the small form of a frequent event |
 //! | `recent_events.rs` | the latest events, for watches and for the history |
 //! | `watch_server.rs`, `waiting_watches.rs` | answers watches, and wakes those that an event concerns |
-//! | `history.rs`, `encoded_events.rs` | the history of each name |
+//! | `history.rs`, `history_events.rs` | the history of each name |
 
 pub(super) mod apply_notifier;
-mod encoded_events;
 pub(super) mod history;
+mod history_events;
 mod history_gaps;
+mod plain_event;
 pub(super) mod recent_events;
 mod waiting_watches;
 pub(super) mod watch_server;

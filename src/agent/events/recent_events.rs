@@ -3,32 +3,24 @@
 //! Each watch reads them at its own pace, from any index that is still there. Every change has the same index at every agent, so a watcher
 //! can continue at another agent without a gap. The history copies them in a task, so applying an entry never waits for its readers.
 //!
-//! A frequent kind of event is encoded once, as the history stores it, while the processor still has it in its cache. The others stay values.
-//!
 //! Rejected: a channel for each watch. It has no events from before its creation, so a watcher that lost its connection
 //! could not continue where it was. Each slow watcher would also need memory of its own.
 
 use std::{
     cell::OnceCell,
     sync::{Arc, Mutex},
-    time::Duration,
 };
 
-use bytes::Bytes;
-use chrono::{DateTime, Utc};
 use tokio::sync::Notify;
 
-use super::{
-    encoded_events::{self, EncodedEvents},
-    waiting_watches::WaitingWatches,
-};
+use super::{history_events::HistoryEvents, plain_event::PlainEvent, waiting_watches::WaitingWatches};
 use crate::{
     raft::EventOrigin,
-    rpc::{Change, ChangeKind, Filter, PastEvent, PastEventKind},
+    rpc::{Change, ChangeKind, Filter, PastEvent},
     state_machine::{Event, time_of},
     types::{
         limits::{WATCH_BACKLOG_BYTES, WATCH_BACKLOG_MAX, WATCH_ENTRY_BYTES},
-        record_queue::{RecordQueue, TextPlace},
+        record_queue::RecordQueue,
     },
 };
 
@@ -43,7 +35,7 @@ pub(crate) type SharedEvents = Arc<Mutex<RecentEvents>>;
 /// See the module's documentation.
 #[derive(Debug, Default)]
 pub(crate) struct RecentEvents {
-    /// The record of a [frequent](Form::Encoded) event is its encoded [`PastEvent`]. Other records are empty.
+    /// The record of a [`PlainEvent`] has its texts. Other records are empty.
     events: RecordQueue<Header>,
     /// The approximate size of all events.
     bytes: usize,
@@ -55,8 +47,6 @@ pub(crate) struct RecentEvents {
     pub(super) skipped_up_to: u64,
     /// Notified when they become [many](MANY_EVENTS).
     pub(super) many_are_untaken: Arc<Notify>,
-    /// Reused, so that an event needs no allocation.
-    record: Vec<u8>,
     /// The watches that have read all events.
     pub(super) waiting: WaitingWatches,
 }
@@ -71,55 +61,10 @@ struct Header {
 
 #[derive(Debug)]
 enum Form {
-    Encoded {
-        name: TextPlace,
-        /// [`PastEvent::size`]
-        past_size: u16,
-        /// Of a grant. The history lacks it.
-        ttl_ms: u32,
-        /// The first watcher that sees the record decodes it for all. So a watched event takes up to twice its `size`.
-        decoded: OnceCell<Box<Option<ChangeKind>>>,
-    },
+    /// The first watcher that sees it makes the change for all. So a watched event takes up to twice its `size`.
+    Plain(PlainEvent, OnceCell<Box<Option<ChangeKind>>>),
     /// It shares its names and its metadata with the table.
     Value(Box<Event>),
-}
-
-impl Form {
-    /// Encodes the event into `record`, if its change follows from that.
-    fn new(event: &Event, index: u64, time: DateTime<Utc>, record: &mut Vec<u8>) -> Self {
-        let ttl_ms = match event {
-            Event::Granted { set: None, metadata, ttl_ms, .. } if metadata.is_empty() => {
-                u32::try_from(*ttl_ms).ok()
-            }
-            Event::Ended { set: None, reason, .. } if !reason.is_loss() => Some(0),
-            Event::Queued { set: None, .. } | Event::LeftQueue { set: None, cause: None, .. } => Some(0),
-            _ => None,
-        };
-        let mut encoded = || {
-            let (ttl_ms, name) = ttl_ms.zip(event.name())?;
-            let past_size = PastEvent::encode_plain(index, time, event, record)?.try_into().ok()?;
-            Some(Self::Encoded {
-                name: TextPlace::find(name.as_str(), record),
-                past_size,
-                ttl_ms,
-                decoded: OnceCell::new(),
-            })
-        };
-        encoded().unwrap_or_else(|| Self::Value(Box::new(event.clone())))
-    }
-}
-
-/// The change in a [frequent](Form::Encoded) event.
-fn decode_change(record: &[u8], ttl_ms: u32) -> Option<ChangeKind> {
-    let PastEvent { name, agent, kind, .. } = encoded_events::decode(record)?;
-    let (ttl, metadata) = (Duration::from_millis(ttl_ms.into()), Bytes::new());
-    match kind {
-        PastEventKind::Granted(token) => Some(ChangeKind::Granted { name, agent, token, ttl, metadata }),
-        PastEventKind::Ended { token, reason, .. } => Some(ChangeKind::Ended { name, agent, token, reason }),
-        PastEventKind::Queued => Some(ChangeKind::Queued { name, agent }),
-        PastEventKind::LeftQueue(_) => Some(ChangeKind::LeftQueue { name, agent }),
-        _ => None,
-    }
 }
 
 /// One of the [`RecentEvents`].
@@ -137,7 +82,7 @@ impl RecentEvent<'_> {
     /// Whether a watcher with this filter may see something of it. It decodes nothing.
     pub(crate) fn may_match(&self, filter: &Filter) -> bool {
         match &self.header.form {
-            Form::Encoded { name, .. } => filter.matches(name.of(self.record), false),
+            Form::Plain(plain, _) => filter.matches(plain.name(self.record), false),
             Form::Value(_) => true,
         }
     }
@@ -147,8 +92,8 @@ impl RecentEvent<'_> {
         let EventOrigin { index, wall_unix_ms } = self.header.origin;
         match &self.header.form {
             Form::Value(event) => changes.extend(Change::of_event(index, wall_unix_ms, event, filter)),
-            Form::Encoded { ttl_ms, decoded, .. } => {
-                let kind = decoded.get_or_init(|| Box::new(decode_change(self.record, *ttl_ms)));
+            Form::Plain(plain, kind) => {
+                let kind = kind.get_or_init(|| Box::new(plain.to_change(self.record)));
                 let change =
                     |kind| Change { index, time: time_of(wall_unix_ms), kind, set: None, cause: None };
                 changes.extend(kind.clone().map(change));
@@ -162,12 +107,9 @@ impl RecentEvents {
     pub(crate) fn push(&mut self, events: &[Event], origins: &[EventOrigin]) {
         self.bytes += events.iter().map(Event::size).sum::<usize>();
         self.remove_oldest(events.len());
-        // The size and the number of the events with the index of the last one, and their time.
-        let (mut last, mut bytes, mut count, mut time) = (None::<EventOrigin>, 0, 0, DateTime::UNIX_EPOCH);
+        // The size and the number of the events with the index of the last one.
+        let (mut last, mut bytes, mut count) = (None::<EventOrigin>, 0, 0);
         for (event, origin) in events.iter().zip(origins.iter().copied()) {
-            if last.is_none_or(|last| last.wall_unix_ms != origin.wall_unix_ms) {
-                time = time_of(origin.wall_unix_ms);
-            }
             if last.replace(origin) != Some(origin) {
                 (bytes, count) = (0, 0);
             }
@@ -177,9 +119,11 @@ impl RecentEvents {
                 // No response to a watcher has room for them. Watchers get the current leases instead.
                 self.hide_from_watches(origin.index);
             }
-            self.record.clear();
-            let form = Form::new(event, origin.index, time, &mut self.record);
-            self.events.push_back(Header { origin, size: size as u32, form }, &self.record);
+            let (form, texts) = match PlainEvent::new(event) {
+                Some((plain, texts)) => (Form::Plain(plain, OnceCell::new()), texts),
+                None => (Form::Value(Box::new(event.clone())), Default::default()),
+            };
+            self.events.push_joined(Header { origin, size: size as u32, form }, texts);
             self.waiting.wake_for(origin.index, event);
         }
         self.untaken += events.len();
@@ -225,15 +169,14 @@ impl RecentEvents {
     }
 
     /// Adds the events that the history has not taken yet, except for those up to the index `known`. Returns the last index.
-    pub(super) fn take_for(&mut self, history: &mut EncodedEvents, known: u64) -> u64 {
+    pub(super) fn take_for(&mut self, history: &mut HistoryEvents, known: u64) -> u64 {
         let (end, mut last) = (self.events.len(), known);
         let untaken = self.events.range(end - std::mem::take(&mut self.untaken)..end);
-        for (&Header { origin: EventOrigin { index, wall_unix_ms }, ref form, .. }, record) in untaken {
+        for (&Header { origin, ref form, .. }, record) in untaken {
+            let EventOrigin { index, wall_unix_ms } = origin;
             match form {
                 _ if index <= known => continue,
-                &Form::Encoded { name, past_size, .. } => {
-                    history.push_plain(i64::try_from(wall_unix_ms).unwrap_or(0), past_size, name, record);
-                }
+                Form::Plain(plain, _) => history.push_plain(*plain, origin, record),
                 Form::Value(event) => {
                     PastEvent::of_event(index, wall_unix_ms, event).for_each(|it| history.push(&it))
                 }
@@ -248,6 +191,7 @@ impl RecentEvents {
 mod tests {
     use super::*;
     use crate::{
+        codec,
         state_machine::{EndReason, ExpiryCause, FinalState, Owner, Revocation},
         types::{AgentName, LeaseId, Name, NodeId, Token},
     };
@@ -321,12 +265,22 @@ mod tests {
                 cause: None,
             },
             Event::LockDelayEnded { name: name(), lease_id },
+            Event::Ended {
+                name: name(),
+                lease_id,
+                token,
+                owner: owner(),
+                reason: EndReason::Released,
+                exit_code: None,
+                set: None,
+                cause: None,
+            },
         ];
         let origins =
-            [3, 3, 4, 5, 5, 6, 6, 6, 7].map(|index| EventOrigin { index, wall_unix_ms: 1_000 * index });
+            [3, 3, 4, 5, 5, 6, 6, 6, 7, 7].map(|index| EventOrigin { index, wall_unix_ms: 1_000 * index });
         let mut recent = RecentEvents::default();
         recent.push(&all, &origins);
-        for (prefix, count) in [("", 8), ("a/", 8), ("b", 0)] {
+        for (prefix, count) in [("", 9), ("a/", 9), ("b", 0)] {
             let (filter, mut changes) = (Filter::prefix(prefix).unwrap(), Vec::new());
             let events = recent.after(0).unwrap().filter(|event| event.may_match(&filter));
             events.for_each(|event| event.add_changes(&filter, &mut changes));
@@ -335,17 +289,15 @@ mod tests {
                 expected.flat_map(|(event, at)| Change::of_event(at.index, at.wall_unix_ms, event, &filter));
             assert_eq!((changes.len(), changes), (count, expected.collect()));
         }
-        let mut history = EncodedEvents::default();
+        let mut history = HistoryEvents::default();
         assert_eq!(recent.take_for(&mut history, 0), 7);
         let expected = all
             .iter()
             .zip(origins)
             .flat_map(|(event, at)| PastEvent::of_event(at.index, at.wall_unix_ms, event));
         let expected: Vec<_> = expected.collect();
-        assert_eq!(
-            Vec::from_iter(history.iter().filter_map(|event| encoded_events::decode(event.record))),
-            expected
-        );
+        assert_eq!(Vec::from_iter(history.iter().filter_map(|event| event.decode())), expected);
+        assert!(history.iter().filter_map(|event| event.encode()).eq(expected.iter().map(codec::encode)));
         assert_eq!(history.size(), expected.iter().map(PastEvent::size).sum::<usize>());
     }
 
@@ -359,7 +311,7 @@ mod tests {
         };
         let most = (1..300_000).map(&mut push).max();
         assert_eq!(most, Some(BYTES_MAX / events(1)[0].size()));
-        recent.take_for(&mut EncodedEvents::default(), 0);
+        recent.take_for(&mut HistoryEvents::default(), 0);
         recent.add(300_000, 0, &events(1));
         assert_eq!(recent.events.len(), WATCH_BACKLOG_MAX);
     }

@@ -1,11 +1,17 @@
-//! [`EncodedEvents`]: the events of the history, encoded as in its file, and limited in size.
+//! [`HistoryEvents`]: the events of the history, limited in size.
 //!
 //! When they are too large, each name keeps only its latest events, so that no name has a hole in its history. Tasks with a name
 //! each would still displace everything else within a minute. So the names with a lost lease go last ([`Rank`]).
 
-use super::history_gaps::{HistoryGaps, NAME_GROUPS, group_of, hash_of};
+use foldhash::fast::RandomState;
+
+use super::{
+    history_gaps::{HistoryGaps, NAME_GROUPS, group_of, hash_of},
+    plain_event::PlainEvent,
+};
 use crate::{
     codec,
+    raft::EventOrigin,
     rpc::{PastEvent, PastEventKind},
     types::{
         limits::{HISTORY_BYTES_MAX, HISTORY_EVENTS_PER_NAME},
@@ -15,7 +21,7 @@ use crate::{
 
 /// See the module's documentation.
 #[derive(Default)]
-pub(super) struct EncodedEvents {
+pub(super) struct HistoryEvents {
     events: RecordQueue<EventSummary>,
     /// The sum of [`PastEvent::size`].
     size: usize,
@@ -32,7 +38,17 @@ pub(super) struct EventSummary {
     pub(super) is_subtree: bool,
     /// [`PastEvent::size`]
     size: u16,
-    name: TextPlace,
+    name_hash: u32,
+    form: Form,
+}
+
+/// What the record of an event contains.
+#[derive(Clone, Copy)]
+enum Form {
+    /// The texts of this event.
+    Plain { event: PlainEvent, index: u64 },
+    /// An encoded [`PastEvent`], as in the file.
+    Encoded { name: TextPlace },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -56,15 +72,41 @@ enum Rank {
     Surplus,
 }
 
-/// One of the [`EncodedEvents`].
-pub(super) struct EncodedEvent<'a> {
+/// One of the [`HistoryEvents`].
+pub(super) struct HistoryEvent<'a> {
     pub(super) summary: &'a EventSummary,
-    pub(super) name: &'a [u8],
-    /// See [`decode`].
-    pub(super) record: &'a [u8],
+    record: &'a [u8],
 }
 
-impl EncodedEvents {
+impl HistoryEvent<'_> {
+    pub(super) fn name(&self) -> &[u8] {
+        match self.summary.form {
+            Form::Plain { event, .. } => event.name(self.record),
+            Form::Encoded { name } => name.of(self.record),
+        }
+    }
+
+    pub(super) fn decode(&self) -> Option<PastEvent> {
+        match self.summary.form {
+            Form::Plain { event, index } => event.to_past_event(self.origin(index), self.record),
+            Form::Encoded { .. } => decode(self.record),
+        }
+    }
+
+    /// Its record in the file.
+    pub(super) fn encode(&self) -> Option<Vec<u8>> {
+        match self.summary.form {
+            Form::Plain { event, index } => event.encode(self.origin(index), self.record),
+            Form::Encoded { .. } => Some(self.record.to_vec()),
+        }
+    }
+
+    fn origin(&self, index: u64) -> EventOrigin {
+        EventOrigin { index, wall_unix_ms: self.summary.unix_ms.unsigned_abs() }
+    }
+}
+
+impl HistoryEvents {
     /// The approximate size of the events when they are decoded.
     #[cfg(test)]
     pub(super) fn size(&self) -> usize {
@@ -88,19 +130,24 @@ impl EncodedEvents {
             is_subtree: event.set.as_ref().is_some_and(|set| set.subtree.as_ref() == Some(&event.name)),
             // Each of its texts has a limit, so it fits.
             size: event.size().try_into().unwrap_or(u16::MAX),
-            name: TextPlace::find(event.name.as_str(), &self.record),
+            name_hash: hash_of(event.name.as_str().as_bytes()),
+            form: Form::Encoded { name: TextPlace::find(event.name.as_str(), &self.record) },
         };
         self.events.push_back(summary, &self.record);
         self.size += usize::from(summary.size);
     }
 
-    /// Adds a routine event of the log that has no set, and is [encoded](PastEvent::encode_plain) already.
-    pub(super) fn push_plain(&mut self, unix_ms: i64, size: u16, name: TextPlace, record: &[u8]) {
-        self.events.push_back(
-            EventSummary { unix_ms, class: EventClass::Routine, is_subtree: false, size, name },
-            record,
-        );
-        self.size += usize::from(size);
+    pub(super) fn push_plain(&mut self, event: PlainEvent, origin: EventOrigin, texts: &[u8]) {
+        let summary = EventSummary {
+            unix_ms: origin.wall_unix_ms.try_into().unwrap_or(0),
+            class: EventClass::Routine,
+            is_subtree: false,
+            size: (PastEvent::FIXED_SIZE + texts.len()).try_into().unwrap_or(u16::MAX),
+            name_hash: hash_of(event.name(texts)),
+            form: Form::Plain { event, index: origin.index },
+        };
+        self.events.push_back(summary, texts);
+        self.size += usize::from(summary.size);
     }
 
     /// Adds a copy of the event at this position of other events.
@@ -112,13 +159,8 @@ impl EncodedEvents {
     }
 
     /// The events, the oldest first.
-    pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = EncodedEvent<'_>> {
-        (0..self.len()).filter_map(|position| self.get(position))
-    }
-
-    fn get(&self, position: usize) -> Option<EncodedEvent<'_>> {
-        let (summary, record) = self.events.get(position)?;
-        Some(EncodedEvent { summary, name: summary.name.of(record), record })
+    pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = HistoryEvent<'_>> {
+        self.events.range(0..self.len()).map(|(summary, record)| HistoryEvent { summary, record })
     }
 
     /// If the events are too large, keeps the latest few of each name, up to half of the limit, and notes the others in
@@ -127,8 +169,7 @@ impl EncodedEvents {
         if self.size <= HISTORY_BYTES_MAX {
             return false;
         }
-        let hashes = Vec::from_iter(self.iter().map(|event| hash_of(event.name)));
-        let ranks = self.ranks(&hashes);
+        let ranks = self.ranks();
 
         // Losses get at most half of the room, so that old ones never hide what happens now.
         let (mut is_kept, mut size) = (vec![false; self.len()], 0);
@@ -150,13 +191,11 @@ impl EncodedEvents {
             }
         }
 
-        for ((summary, hash), _) in
-            self.events.headers().zip(hashes).zip(&is_kept).filter(|(_, is_kept)| !**is_kept)
-        {
+        for (summary, _) in self.events.headers().zip(&is_kept).filter(|(_, is_kept)| !**is_kept) {
             if summary.is_subtree {
                 gaps.add_for_all(summary.unix_ms);
             } else {
-                gaps.add(group_of(hash), summary.unix_ms);
+                gaps.add(group_of(summary.name_hash), summary.unix_ms);
             }
         }
         self.events.retain(|position| is_kept[position]);
@@ -166,22 +205,23 @@ impl EncodedEvents {
 
     /// The rank of each event. Names are known by their hashes, which are quicker to compare. Two names with one hash share their room.
     #[expect(clippy::disallowed_types, reason = "nothing depends on the order of the names")]
-    fn ranks(&self, hashes: &[u32]) -> Vec<Rank> {
+    fn ranks(&self) -> Vec<Rank> {
         let is_loss = |summary: &EventSummary| summary.class == EventClass::Loss;
         let group = |hash: u32| usize::from(group_of(hash));
 
         // Names are counted one by one only in the groups with many events or a loss. A count for each would take much memory.
         let mut counts = vec![0_usize; NAME_GROUPS.into()];
         let mut has_loss = vec![false; NAME_GROUPS.into()];
-        for (summary, &hash) in self.events.headers().zip(hashes) {
-            counts[group(hash)] += 1;
-            has_loss[group(hash)] |= is_loss(summary);
+        for summary in self.events.headers() {
+            counts[group(summary.name_hash)] += 1;
+            has_loss[group(summary.name_hash)] |= is_loss(summary);
         }
 
         // From the latest event back: the number of events of each name so far, and the rank that its losses give it.
-        let mut names = std::collections::HashMap::<u32, (usize, Rank)>::new();
+        let mut names = std::collections::HashMap::<u32, (usize, Rank), RandomState>::default();
         let mut ranks = vec![Rank::Routine; self.len()];
-        for ((summary, &hash), rank) in self.events.headers().zip(hashes).zip(&mut ranks).rev() {
+        for (summary, rank) in self.events.headers().zip(&mut ranks).rev() {
+            let hash = summary.name_hash;
             if counts[group(hash)] <= HISTORY_EVENTS_PER_NAME && !has_loss[group(hash)] {
                 continue;
             }
@@ -194,16 +234,16 @@ impl EncodedEvents {
             }
         }
 
-        for (hash, rank) in hashes.iter().zip(&mut ranks) {
-            if *rank != Rank::Surplus && has_loss[group(*hash)] {
-                *rank = names[hash].1;
+        for (summary, rank) in self.events.headers().zip(&mut ranks) {
+            if *rank != Rank::Surplus && has_loss[group(summary.name_hash)] {
+                *rank = names[&summary.name_hash].1;
             }
         }
         ranks
     }
 }
 
-/// Decodes the record of an event.
+/// Decodes a record of the file.
 pub(super) fn decode(bytes: &[u8]) -> Option<PastEvent> {
     codec::decode(bytes).ok()
 }

@@ -12,6 +12,7 @@
 #[path = "tests/artificial_version.rs"]
 pub(crate) mod artificial_version;
 mod bounded;
+pub(crate) mod delta;
 mod version;
 
 use std::marker::PhantomData;
@@ -86,10 +87,14 @@ pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
 
 /// The same as [`encode`], at the end of a buffer.
 pub(crate) fn encode_into<T: Serialize>(value: &T, bytes: &mut Vec<u8>) {
+    encode_at_least_in(OLDEST_FORMAT_VERSION, value, bytes);
+}
+
+/// The same as [`encode_into`], for a value whose readers all know this version.
+pub(crate) fn encode_at_least_in<T: Serialize>(mut version: u8, value: &T, bytes: &mut Vec<u8>) {
     let start = bytes.len();
 
     // A field that a version lacks may contain an even newer one, which shows only in the next round.
-    let mut version = OLDEST_FORMAT_VERSION;
     while let complete_since = encode_in(version, value, bytes)
         && complete_since > version
     {

@@ -6,7 +6,8 @@
 //! - Requests and responses in the newest version that both sides know ([`encode_for`](super::encode_for)). A field
 //!   that an older reader lacks is left out.
 //! - Everything that is replicated or stored in the oldest version that has all of its data
-//!   ([`encode`](super::encode)), so that nothing is ever left out.
+//!   ([`encode`](super::encode)), so that nothing is ever left out. The commands that share a log entry have at least
+//!   the version of the cluster, because that may be [shorter](super::delta).
 //!
 //! A new field of replicated or stored data is only used when the cluster has its version: when all members know it
 //! ([`LeaseTable::version`](crate::state_machine::LeaseTable::version)). So until then, every member can go back to the
@@ -91,7 +92,6 @@ thread_local! {
 }
 
 /// The version in which a value is being encoded or decoded on this thread.
-#[cfg(feature = "test-support")]
 pub(super) fn present_version() -> u8 {
     CODING.get().version
 }

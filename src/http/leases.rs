@@ -78,8 +78,8 @@ use crate::{
     rpc::{Call, QueueStatus, RenewRejection, RenewResult, RequestError},
     runtime,
     state_machine::{
-        Acquire, CommandError, FinalState, HolderInfo, LockDelayInfo, MissReason, Outcome, Owner, Slot,
-        SlotRequest,
+        Acquire, AcquireParams, CommandError, FinalState, HolderInfo, LockDelayInfo, MissReason, Outcome,
+        Owner, Slot, SlotRequest,
     },
     transport::{HttpSocket, open_files},
     types::{
@@ -300,23 +300,26 @@ pub(super) async fn acquire(
     };
     let call = Call::acquire(Acquire {
         name: name.clone(),
-        set,
         lease_id: id,
-        program: Some(program.unwrap_or_else(|| agent.clone())),
-        owner: Owner { agent, node: shared.node },
-        ttl_ms: json::milliseconds(ttl),
-        wait: !wait.is_zero(),
-        metadata: Bytes::from(std::mem::take(&mut body.metadata)),
-        seen,
-        mode,
-        lock_delay_ms: body.lock_delay_ms.0,
-        period_ms: slot.map_or(0, |slot| slot.period_ms()),
-        retry_failed: body.retry_failed,
-        late_ms: 0,
-        needs_durable_voters: false,
-        slot: slot.map(|slot| Box::new(SlotRequest { slot, needs_earlier_run: false })),
-        unused_lease_id: body.unused_lease_id.as_deref().map(parse_unused_lease_id).transpose()?,
-        watchdog: Some(false),
+        params: AcquireParams {
+            set,
+            program: Some(program.unwrap_or_else(|| agent.clone())),
+            owner: Owner { agent, node: shared.node },
+            ttl_ms: json::milliseconds(ttl),
+            wait: !wait.is_zero(),
+            metadata: Bytes::from(std::mem::take(&mut body.metadata)),
+            seen,
+            mode,
+            lock_delay_ms: body.lock_delay_ms.0,
+            period_ms: slot.map_or(0, |slot| slot.period_ms()),
+            retry_failed: body.retry_failed,
+            late_ms: 0,
+            needs_durable_voters: false,
+            slot: slot.map(|slot| Box::new(SlotRequest { slot, needs_earlier_run: false })),
+            unused_lease_id: body.unused_lease_id.as_deref().map(parse_unused_lease_id).transpose()?,
+            watchdog: Some(false),
+        }
+        .into(),
     });
     caller.check(call.request())?;
     while let Some(early) = shared.request_lease(&queue, &name, mode, slot, &call).await? {

@@ -126,8 +126,8 @@ pub(super) enum Command {
     /// With the exit code of its job. It is also sent if the reply is dropped.
     Release(PendingRelease, Option<i32>),
     Renew(LeaseId),
-    /// A command that the agent has admitted, or an acquire that has its lease id. Boxed, because each command is moved many times.
-    Ready(Box<BatchedRequest>),
+    /// A command that the agent has admitted, or an acquire that has its lease id.
+    Ready(BatchedRequest),
 }
 
 struct Queued {
@@ -200,7 +200,7 @@ impl CommandQueue {
         let Some(command) = BatchedRequest::new(request) else {
             return self.requester.ask(request, timeout, None).await;
         };
-        let (reply, _) = self.push(Command::Ready(Box::new(command)), timeout);
+        let (reply, _) = self.push(Command::Ready(command), timeout);
         reply.await.unwrap_or_else(|_| Answer::new(Err(self.requester.stop_error()), true))
     }
 

@@ -328,7 +328,8 @@ impl Renewer {
 
         let mut state = self.lock();
         let is_stopping = state.is_stopped || policy.has_grace_period && self.is_recalling();
-        let is_accepted = !is_stopping && (origin != Origin::Request || state.requested.remove(&id).is_some());
+        let is_accepted =
+            !is_stopping && (origin != Origin::Request || state.requested.remove(&id).is_some());
         if is_accepted {
             // A lease without automatic renewals is meant to expire, so its end needs no warning. With a watchdog it
             // needs one, because that end may kill the process.

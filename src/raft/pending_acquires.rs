@@ -111,7 +111,7 @@ mod tests {
     use super::*;
     use crate::{
         Token,
-        state_machine::{Command, Entry},
+        state_machine::{AcquireParams, Command, Entry},
         types::{LeaseId, NodeId},
     };
 
@@ -137,7 +137,7 @@ mod tests {
         acquires.push(acquire(7, "a", "two"));
         // The same agent after a restart with a new node id.
         acquires.push(acquire(8, "a", "three"));
-        acquires[7].owner.node = NodeId::from_bits(2);
+        acquires[7].params_mut().owner.node = NodeId::from_bits(2);
         let mut table = table_with(&acquires);
         let counts =
             |table: &LeaseTable| agents.map(|agent| table.count_of_agent(&AgentName::new(agent).unwrap()));
@@ -188,7 +188,7 @@ mod tests {
         let mut pending = PendingAcquires::default();
         let default = Quotas::default();
         let mut large = acquire(3, "b", "one");
-        large.metadata = Bytes::from_static(b"abc");
+        large.params_mut().metadata = Bytes::from_static(b"abc");
         for (quotas, name) in [
             (Quotas { leases: 2, ..default }, "`leases`"),
             (Quotas { waiters_per_name: 1, ..default }, "`waiters_per_name`"),
@@ -198,16 +198,18 @@ mod tests {
             assert!(error.contains(name), "{error}");
         }
         assert_eq!(pending.add(&large, &table, true, &default), Ok(true));
-        let known = |metadata| Acquire { metadata, ..acquire(1, "a", "one") };
+        let known = |metadata| acquire(1, "a", "one").with(|rest| AcquireParams { metadata, ..rest });
         let no_metadata = Quotas { metadata_bytes: 0, ..default };
-        assert_eq!(pending.add(&known(large.metadata), &table, true, &no_metadata), Ok(false));
+        assert_eq!(pending.add(&known(large.metadata.clone()), &table, true, &no_metadata), Ok(false));
         let too_large = known(Bytes::from(vec![0; METADATA_BYTES_MAX + 1]));
         assert!(pending.add(&too_large, &table, true, &no_metadata).is_err());
     }
 
     #[test]
     fn runs_that_fill_the_budget_are_named_and_can_be_forgotten() {
-        let job = |id| Acquire { period_ms: 1_000, ..acquire(id, "a", &format!("job-{id}")) };
+        let job = |id| {
+            acquire(id, "a", &format!("job-{id}")).with(|rest| AcquireParams { period_ms: 1_000, ..rest })
+        };
         let apply = |table: &mut LeaseTable, index, wall_unix_ms, command| {
             table.apply(index, 1, &Entry { wall_unix_ms, command }, &mut Vec::new());
         };

@@ -9,10 +9,13 @@ use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
 use crate::{
-    codec::{self, Since},
+    codec::{self, OLDEST_FORMAT_VERSION, Since},
     state_machine::{BATCHES_VERSION, Entry},
     types::limits::ENTRY_BYTES_MAX,
 };
+
+/// Room for the difference of an acquire with a short name.
+const USUAL_COMMAND_BYTES: usize = 48;
 
 /// The payload of a log entry. Shared, because the log, replication and the state machine each hold it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,11 +31,19 @@ struct Commands {
     others: Vec<Entry>,
 }
 
+#[derive(Serialize, Deserialize)]
+struct Others(#[serde(with = "codec::delta")] Vec<Entry>);
+
 impl Proposal {
     /// With other commands, their [sizes](Entry::bytes_max) and that of the first must add up to at most [`ENTRY_BYTES_MAX`].
-    pub(super) fn new(first: Entry, others: Vec<Entry>) -> Self {
-        let encoded_others = if others.is_empty() { Bytes::new() } else { codec::encode(&others).into() };
-        Self(Arc::new(Commands { first, encoded_others, others }))
+    /// `version` is that of the cluster.
+    pub(super) fn new(first: Entry, others: Vec<Entry>, version: u8) -> Self {
+        let (others, mut encoded) = (Others(others), Vec::new());
+        if !others.0.is_empty() {
+            encoded.reserve(others.0.len() * USUAL_COMMAND_BYTES);
+            codec::encode_at_least_in(version, &others, &mut encoded);
+        }
+        Self(Arc::new(Commands { first, encoded_others: encoded.into(), others: others.0 }))
     }
 
     /// In the order in which they are applied.
@@ -53,7 +64,7 @@ impl Proposal {
 
 impl From<Entry> for Proposal {
     fn from(only: Entry) -> Self {
-        Self::new(only, Vec::new())
+        Self::new(only, Vec::new(), OLDEST_FORMAT_VERSION)
     }
 }
 
@@ -77,7 +88,8 @@ impl<'de> Deserialize<'de> for Proposal {
         match commands.encoded_others.len() {
             0 => {}
             1..=ENTRY_BYTES_MAX => {
-                commands.others = codec::decode(&commands.encoded_others).map_err(D::Error::custom)?;
+                Others(commands.others) =
+                    codec::decode(&commands.encoded_others).map_err(D::Error::custom)?;
             }
             bytes => return Err(D::Error::custom(format!("its commands have {bytes} bytes"))),
         }
@@ -89,8 +101,10 @@ impl<'de> Deserialize<'de> for Proposal {
 mod tests {
     use super::*;
     use crate::{
+        codec::artificial_version::enter_program,
         state_machine::{Acquire, Command},
         testing::golden,
+        types::LeaseId,
     };
 
     fn acquire(number: u64) -> Entry {
@@ -104,9 +118,25 @@ mod tests {
 
     #[test]
     fn several_commands_match_their_golden_file() {
-        let proposal = Proposal::new(acquire(1), vec![acquire(2), acquire(3)]);
+        let proposal = Proposal::new(acquire(1), vec![acquire(2), acquire(3)], OLDEST_FORMAT_VERSION);
         assert_eq!(codec::encode(&proposal)[0], BATCHES_VERSION);
         golden::check("raft/several_commands", &proposal);
+    }
+
+    #[test]
+    fn commands_that_are_alike_are_written_as_differences_from_format_8_on() {
+        let entry = |command| Entry { wall_unix_ms: 1_700_000_000_000, command };
+        let acquire = |name, id| entry(Command::Acquire(Acquire::sample(name, id, "a")));
+        let release = |id| entry(Command::Release { lease_id: LeaseId::from_bits(id), exit_code: Some(0) });
+        let others = vec![acquire("x", 2), acquire("y", 3), release(2), release(3), acquire("z", 4)];
+        let [whole, short] = [7, 8].map(|version| Proposal::new(acquire("w", 1), others.clone(), version));
+
+        assert!(short.large_bytes() < whole.large_bytes() * 3 / 4);
+        let golden = golden::check("raft/commands_with_differences", &short);
+        golden::check_decoder::<Proposal>(&[golden]);
+
+        let _older_program = enter_program(7);
+        assert!(codec::decode::<Proposal>(&codec::encode(&whole)).unwrap().commands().skip(1).eq(&others));
     }
 
     #[test]

@@ -158,7 +158,11 @@ fn size_of_request(table: &LeaseTable, request: &[Part]) -> usize {
 }
 
 /// The log entry with these parts, of which there is at least one. It has the slot until it is applied or rejected.
-fn entry_of(parts: Vec<Part>, slot: Option<OwnedSemaphorePermit>) -> (Proposal, Responder<WriteResult>) {
+fn entry_of(
+    parts: Vec<Part>,
+    slot: Option<OwnedSemaphorePermit>,
+    version: u8,
+) -> (Proposal, Responder<WriteResult>) {
     let mut commands = Vec::with_capacity(parts.iter().map(|part| part.commands.len()).sum());
     let mut senders = Vec::with_capacity(parts.len());
     for mut part in parts {
@@ -178,7 +182,7 @@ fn entry_of(parts: Vec<Part>, slot: Option<OwnedSemaphorePermit>) -> (Proposal, 
                 .send(outcomes.as_mut().map(|all| all.take(count).collect()).map_err(|error| error.clone()));
         }
     };
-    (Proposal::new(commands.remove(0), commands), Responder(Box::new(respond)))
+    (Proposal::new(commands.remove(0), commands, version), Responder(Box::new(respond)))
 }
 
 /// See the module's documentation.
@@ -347,10 +351,10 @@ impl ProposalQueue {
         mut slot: Option<OwnedSemaphorePermit>,
     ) -> impl Future<Output = ()> + use<> {
         let entries = pack(batch.into_iter().flatten().collect(), Part::bytes_max, self.entry_bytes_max());
-        let (raft, count) = (self.raft.clone(), entries.len());
+        let (raft, count, version) = (self.raft.clone(), entries.len(), self.replica.version());
         async move {
             for (number, parts) in (1..).zip(entries) {
-                let (proposal, responder) = entry_of(parts, slot.take_if(|_| number == count));
+                let (proposal, responder) = entry_of(parts, slot.take_if(|_| number == count), version);
                 if let Err(error) = raft.write(proposal).responder(responder).await {
                     // openraft has dropped the responder, so the client gets an error, too.
                     tracing::debug!(%error, "an entry could not be proposed, because the Raft node has stopped");
@@ -425,7 +429,7 @@ impl Consensus {
     /// Proposes a command of the leader itself. It is added to the log only if this node is the leader of `term`.
     pub(crate) async fn propose_in(&self, term: u64, command: Entry) -> Result<Outcome, ConsensusError> {
         let (part, PartReceiver { outcomes, .. }) = Part::new(vec![command]);
-        let (proposal, responder) = entry_of(vec![part], None);
+        let (proposal, responder) = entry_of(vec![part], None, self.proposals.replica.version());
         let sent = self.raft.write(proposal).with_leader(types::leader_of(term)).responder(responder).await;
         sent.map_err(|error| ConsensusError::Stopped(error.to_string()))?;
         outcomes.await.map_err(|_| stopped())??.pop().ok_or_else(stopped)
@@ -454,7 +458,7 @@ impl Drop for PendingAcquireGuard<'_> {
 mod tests {
     use super::*;
     use crate::{
-        state_machine::Acquire,
+        state_machine::{Acquire, AcquireParams},
         types::{LeaseId, NameSet, Token},
     };
 
@@ -462,8 +466,11 @@ mod tests {
     fn set_takes_room_in_a_batch_for_each_name() {
         let entry = |command| Entry { wall_unix_ms: 0, command };
         let set = NameSet::any((0..100).map(|number| format!("gpu/{number}"))).ok();
-        let acquire =
-            |id| Command::Acquire(Acquire { set: set.clone(), ..Acquire::sample("gpu/0", id, "agent") });
+        let acquire = |id| {
+            Command::Acquire(
+                Acquire::sample("gpu/0", id, "agent").with(|rest| AcquireParams { set: set.clone(), ..rest }),
+            )
+        };
         let mut table = LeaseTable::new();
         table.raise_version(BATCHES_VERSION);
         table.apply(
@@ -485,7 +492,12 @@ mod tests {
 
         let subtree = NameSet::all([""; 0], ["gpu"]).ok();
         assert_eq!(
-            size(Command::Acquire(Acquire { set: subtree, ..Acquire::sample("gpu", 0, "agent") }), 1),
+            size(
+                Command::Acquire(
+                    Acquire::sample("gpu", 0, "agent").with(|rest| AcquireParams { set: subtree, ..rest })
+                ),
+                1
+            ),
             1 + 2 * 100
         );
         assert_eq!(size(cancel(102), BATCHED_REQUESTS_MAX), BATCH_MAX);

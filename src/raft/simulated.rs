@@ -49,6 +49,9 @@ impl Proposal {
     pub(super) fn with_last_twice_if(self, has_proposed: bool) -> Self {
         let mut commands = self.commands().chain(self.commands().skip(1).last()).cloned();
         let first = commands.next().filter(|_| has_proposed);
-        first.map_or_else(|| self.clone(), |first| Self::new(first, commands.collect()))
+        first.map_or_else(
+            || self.clone(),
+            |first| Self::new(first, commands.collect(), crate::codec::OLDEST_FORMAT_VERSION),
+        )
     }
 }

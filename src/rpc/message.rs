@@ -5,12 +5,16 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    codec::{OLDEST_FORMAT_VERSION, Since},
+    codec::{
+        OLDEST_FORMAT_VERSION, Since,
+        delta::{self, Delta},
+    },
     config::Timing,
     raft::FLEET_VERSION,
     rpc::{DirectoryState, Filter, LeasesSince, OlderLeases},
     state_machine::{
-        Acquire, Command, DIAGNOSIS_VERSION, JOBS_VERSION, SETS_VERSION, SWEEP_VERSION, TransferTo,
+        Acquire, Command, CommandDifference, DIAGNOSIS_VERSION, JOBS_VERSION, RELEASE_BYTES_MAX,
+        SETS_VERSION, SWEEP_VERSION, TransferTo,
     },
     transport::Method,
     types::{
@@ -173,7 +177,7 @@ pub(crate) enum Request {
     /// [`Renew`](Self::Renew), as a member forwards it. That member was still in this term after it had got the renewal.
     RenewInTerm { leases: Vec<LeaseId>, member: NodeId, term: u64 },
     /// Requests that are sent together. Each has its own result.
-    Batch(Vec<BatchedRequest>),
+    Batch(#[serde(with = "delta")] Vec<BatchedRequest>),
     /// The sender gives up its vote, for a stop or for standby. `src/agent/membership/departure_kind.rs` has the
     /// meanings of `departure`. It has no effect on a later start of the member. Needs the role `member`.
     StepDown { node: NodeId, departure: u64, start_number: u64 },
@@ -232,6 +236,32 @@ impl BatchedRequest {
         match self {
             Self::Acquire(acquire) => acquire.version_min(),
             Self::Release { .. } => OLDEST_FORMAT_VERSION,
+        }
+    }
+}
+
+impl Delta for BatchedRequest {
+    type Difference = CommandDifference;
+
+    fn difference_from(&self, previous: &Self) -> Option<CommandDifference> {
+        match (self, previous) {
+            (Self::Acquire(acquire), Self::Acquire(previous)) => acquire.difference_from(previous),
+            _ => None,
+        }
+    }
+
+    fn patched(&self, difference: CommandDifference) -> Option<Self> {
+        let (Self::Acquire(previous), CommandDifference::Acquire { name, lease_id }) = (self, difference)
+        else {
+            return None;
+        };
+        Some(Self::Acquire(Acquire { name, lease_id, params: previous.params.clone() }))
+    }
+
+    fn bytes_max(&self) -> usize {
+        match self {
+            Self::Acquire(acquire) => acquire.bytes_max(),
+            Self::Release { .. } => RELEASE_BYTES_MAX,
         }
     }
 }
@@ -399,11 +429,12 @@ impl Request {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state_machine::AcquireParams;
 
     #[test]
     fn a_batch_needs_the_version_of_its_newest_acquire() {
         let plain = Acquire::sample("a", 1, "me");
-        let newer = Acquire { set: NameSet::any(["a", "b"]).ok(), ..plain.clone() };
+        let newer = plain.clone().with(|rest| AcquireParams { set: NameSet::any(["a", "b"]).ok(), ..rest });
         let batch = |second| Request::Batch([plain.clone(), second].map(BatchedRequest::Acquire).into());
 
         assert_eq!(batch(plain.clone()).version_min(), OLDEST_FORMAT_VERSION);

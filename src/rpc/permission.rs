@@ -35,7 +35,7 @@ impl Request {
             return Err(format!("{} may not send requests in the name of {}", user(agent), user(claimed)));
         }
         let allowed = match (self, self.lease_use()) {
-            (Self::Acquire(Acquire { set: Some(set), .. }), _) => rights.check_set(LeaseUse::Acquire, set),
+            (Self::Acquire(acquire), _) if let Some(set) = &acquire.set => rights.check_set(LeaseUse::Acquire, set),
             // It makes a young cluster grant nothing.
             (Self::OlderLeases(_), _) if rights.role != Role::Member && rights.leases.acquire.is_empty() => {
                 Err("may acquire no lease (`permissions`, --permissions), so it has none of an older cluster to report"
@@ -153,6 +153,7 @@ mod tests {
     use std::{sync::Arc, time::Duration};
 
     use super::*;
+    use crate::state_machine::AcquireParams;
     use crate::{
         rpc::{LeasesSince, OlderLeases},
         types::{ClusterId, LeasePermissions, Name, Token},
@@ -190,7 +191,9 @@ mod tests {
         assert!(check(Acquire::sample("payroll", 2, "me")).unwrap_err().contains("may not acquire"));
         assert!(check(Acquire::sample("jobs/2", 2, "you")).unwrap_err().contains("in the name of you"));
         let set = NameSet::all(["jobs/1", "payroll"], [""; 0]).ok();
-        assert!(check(Acquire { set, ..allowed.clone() }).unwrap_err().contains("a set"));
+        assert!(
+            check(allowed.clone().with(|rest| AcquireParams { set, ..rest })).unwrap_err().contains("a set")
+        );
     }
 
     #[test]

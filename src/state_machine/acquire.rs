@@ -11,8 +11,8 @@
 use std::sync::Arc;
 
 use super::{
-    Acquire, FinalState, LeaseLocation, LeaseTable, Outcome, Owner, Verdict, Waiter, apply::ApplyContext,
-    outcome::CommandError, rare_options::RareOptions, sets::Demand,
+    Acquire, AcquireParams, FinalState, LeaseLocation, LeaseTable, Outcome, Owner, Verdict, Waiter,
+    apply::ApplyContext, outcome::CommandError, rare_options::RareOptions, sets::Demand,
 };
 use crate::types::{
     Mode, Name, NameSet,
@@ -329,7 +329,7 @@ fn permanent_error(acquire: &Acquire) -> Option<CommandError> {
     if acquire.metadata.len() > METADATA_BYTES_MAX {
         return Some(CommandError::Metadata { bytes: acquire.metadata.len() as u64 });
     }
-    let Acquire { mode, lock_delay_ms, period_ms, .. } = *acquire;
+    let AcquireParams { mode, lock_delay_ms, period_ms, .. } = *acquire.params;
     if let Mode::Permits { of } = mode
         && !mode.is_valid()
     {

@@ -20,7 +20,7 @@
 //! would break rule L1: the first copy finds no waiter, the holder continues to use its lease, a waiter
 //! arrives, and then the second copy gives the lease away while it is in use.
 
-use std::fmt;
+use std::{fmt, ops::Deref, sync::Arc};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -32,7 +32,7 @@ use super::{
 #[cfg(feature = "test-support")]
 use crate::codec::artificial_version::ARTIFICIAL_VERSION;
 use crate::{
-    codec::{OLDEST_FORMAT_VERSION, Since},
+    codec::{OLDEST_FORMAT_VERSION, Since, delta::Delta},
     types::{AgentName, LeaseId, Mode, Name, NameSet, NodeId, Token, limits::ENTRY_BYTES_MAX},
 };
 
@@ -40,6 +40,8 @@ use crate::{
 pub(crate) const BATCHES_VERSION: u8 = 5;
 /// The format version from which an expiry has a cause, and a lease shows its watchdog and when it expires.
 pub(crate) const DIAGNOSIS_VERSION: u8 = 6;
+/// An upper bound for the encoded size of an [`Entry`] with a release or a cancellation.
+pub(crate) const RELEASE_BYTES_MAX: usize = 40;
 
 /// A command with its time. It has its own index, also if it shares a Raft log entry with others (`src/raft/proposal.rs`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,14 +56,8 @@ impl Entry {
     /// An upper bound for its encoded size. A command whose size has no small bound counts as a whole log entry.
     pub(crate) fn bytes_max(&self) -> usize {
         match &self.command {
-            Command::Acquire(acquire) => {
-                let set = acquire.set.as_ref().map_or(0, |set| 4 + 4 * set.len() + set.bytes());
-                let texts = acquire.name.as_str().len() + acquire.owner.agent.as_str().len();
-                let unused_id = if acquire.unused_lease_id.is_some() { 20 } else { 0 };
-                let slot = if acquire.slot.is_some() { 28 } else { 0 };
-                117 + set + texts + unused_id + slot + acquire.extra_bytes()
-            }
-            Command::Release { .. } | Command::Cancel { .. } => 40,
+            Command::Acquire(acquire) => acquire.bytes_max(),
+            Command::Release { .. } | Command::Cancel { .. } => RELEASE_BYTES_MAX,
             _ => ENTRY_BYTES_MAX,
         }
     }
@@ -69,6 +65,44 @@ impl Entry {
     /// The size of its set of names.
     pub(crate) fn set_bytes(&self) -> usize {
         self.command.acquire().and_then(|acquire| acquire.set.as_ref()).map_or(0, NameSet::bytes)
+    }
+}
+
+/// A command without its time and its [`AcquireParams`], which are those of the command before it.
+///
+/// Encoded by position: append variants, never move or remove one.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum CommandDifference {
+    Acquire { name: Name, lease_id: LeaseId },
+    Release { lease_id: LeaseId, exit_code: Option<i32> },
+}
+
+impl Delta for Entry {
+    type Difference = CommandDifference;
+
+    fn difference_from(&self, previous: &Self) -> Option<CommandDifference> {
+        match (&self.command, &previous.command) {
+            _ if self.wall_unix_ms != previous.wall_unix_ms => None,
+            (Command::Acquire(acquire), Command::Acquire(previous)) => acquire.difference_from(previous),
+            (&Command::Release { lease_id, exit_code }, _) => {
+                Some(CommandDifference::Release { lease_id, exit_code })
+            }
+            _ => None,
+        }
+    }
+
+    fn patched(&self, difference: CommandDifference) -> Option<Self> {
+        let command = match difference {
+            CommandDifference::Acquire { name, lease_id } => {
+                Command::Acquire(Acquire { name, lease_id, params: self.command.acquire()?.params.clone() })
+            }
+            CommandDifference::Release { lease_id, exit_code } => Command::Release { lease_id, exit_code },
+        };
+        Some(Self { wall_unix_ms: self.wall_unix_ms, command })
+    }
+
+    fn bytes_max(&self) -> usize {
+        self.bytes_max()
     }
 }
 
@@ -228,19 +262,21 @@ impl Command {
         match &mut self {
             Self::Acquire(acquire) => {
                 // No entry has it.
-                acquire.needs_durable_voters = false;
+                if acquire.needs_durable_voters {
+                    acquire.params_mut().needs_durable_voters = false;
+                }
 
                 if version < TICKS_VERSION {
-                    acquire.late_ms = 0;
+                    acquire.params_mut().late_ms = 0;
                 }
                 if version < SETS_VERSION {
-                    acquire.program = None;
+                    acquire.params_mut().program = None;
                 }
                 if version < EXACT_RUNS_VERSION {
-                    acquire.unused_lease_id = None;
+                    acquire.params_mut().unused_lease_id = None;
                 }
                 if version < DIAGNOSIS_VERSION {
-                    acquire.watchdog = None;
+                    acquire.params_mut().watchdog = None;
                 }
             }
             Self::Bootstrap { has_no_predecessor, .. } if version < SLOTS_VERSION => {
@@ -253,13 +289,28 @@ impl Command {
     }
 }
 
-/// Asks for a lease.
+/// Asks for a lease. It dereferences to its parameters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Acquire {
     /// With a set, its first name.
     pub name: Name,
     /// Random: new for each acquisition, the same for each retry of it.
     pub lease_id: LeaseId,
+    /// The acquires of a batch usually share them.
+    pub params: Arc<AcquireParams>,
+}
+
+impl Deref for Acquire {
+    type Target = AcquireParams;
+
+    fn deref(&self) -> &AcquireParams {
+        &self.params
+    }
+}
+
+/// All of an [`Acquire`] but its name and its lease id.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct AcquireParams {
     pub owner: Owner,
     /// How long the lease lives without a renewal: 1 ms to [`TTL_MAX`](crate::types::limits::TTL_MAX).
     pub ttl_ms: u64,
@@ -287,7 +338,7 @@ pub(crate) struct Acquire {
     #[serde(with = "Since::<TICKS_VERSION>")]
     pub late_ms: u64,
     /// All names, if it asks for more than one plain name. Leaving it out would grant a part, so the request is refused while a
-    /// member doesn't know it ([`Self::version_min`]).
+    /// member doesn't know it ([`Acquire::version_min`]).
     #[serde(with = "Since::<SETS_VERSION>")]
     pub set: Option<NameSet>,
     /// The program that it belongs to, if that is not simply its owner: see `sets/sweep/`. The leader
@@ -305,13 +356,32 @@ pub(crate) struct Acquire {
     /// while a member doesn't know it.
     #[serde(with = "Since::<DIAGNOSIS_VERSION>")]
     pub watchdog: Option<bool>,
-    /// For a scheduled job, see `slots.rs`. The request is refused while a member doesn't know it ([`Self::version_min`]). Boxed
+    /// For a scheduled job, see `slots.rs`. The request is refused while a member doesn't know it ([`Acquire::version_min`]). Boxed
     /// because it is rare.
     #[serde(with = "Since::<SLOTS_VERSION>")]
     pub slot: Option<Box<SlotRequest>>,
 }
 
 impl Acquire {
+    /// Copies them first if they are shared.
+    pub(crate) fn params_mut(&mut self) -> &mut AcquireParams {
+        Arc::make_mut(&mut self.params)
+    }
+
+    pub(crate) fn difference_from(&self, previous: &Self) -> Option<CommandDifference> {
+        let difference = || CommandDifference::Acquire { name: self.name.clone(), lease_id: self.lease_id };
+        (self.params == previous.params).then(difference)
+    }
+
+    /// An upper bound for the encoded size of its [`Entry`].
+    pub(crate) fn bytes_max(&self) -> usize {
+        let set = self.set.as_ref().map_or(0, |set| 4 + 4 * set.len() + set.bytes());
+        let texts = self.name.as_str().len() + self.owner.agent.as_str().len();
+        let unused_id = if self.unused_lease_id.is_some() { 20 } else { 0 };
+        let slot = if self.slot.is_some() { 28 } else { 0 };
+        118 + set + texts + unused_id + slot + self.extra_bytes()
+    }
+
     /// The oldest format version in which it keeps its meaning, alone or in a batch.
     pub(crate) fn version_min(&self) -> u8 {
         match (&self.slot, &self.set) {
@@ -389,33 +459,36 @@ mod tests {
         let acquire = Acquire {
             name: Name::new("n".repeat(512)).unwrap(),
             lease_id,
-            owner: Owner { agent: agent.clone(), node: NodeId::from_bits(u64::MAX) },
-            ttl_ms: u64::MAX,
-            wait: true,
-            metadata: vec![0; 4_096].into(),
-            seen: u64::MAX,
-            mode: Mode::Permits { of: u32::MAX },
-            lock_delay_ms: u64::MAX,
-            period_ms: u64::MAX,
-            retry_failed: true,
-            late_ms: u64::MAX,
-            set: None,
-            program: Some(agent),
-            needs_durable_voters: true,
-            unused_lease_id: Some(lease_id),
-            watchdog: Some(true),
-            slot: Some(Box::new(SlotRequest {
-                slot: Slot { start_unix_ms: u64::MAX, end_unix_ms: u64::MAX, schedule: u32::MAX },
-                needs_earlier_run: true,
-            })),
+            params: AcquireParams {
+                owner: Owner { agent: agent.clone(), node: NodeId::from_bits(u64::MAX) },
+                ttl_ms: u64::MAX,
+                wait: true,
+                metadata: vec![0; 4_096].into(),
+                seen: u64::MAX,
+                mode: Mode::Permits { of: u32::MAX },
+                lock_delay_ms: u64::MAX,
+                period_ms: u64::MAX,
+                retry_failed: true,
+                late_ms: u64::MAX,
+                set: None,
+                program: Some(agent),
+                needs_durable_voters: true,
+                unused_lease_id: Some(lease_id),
+                watchdog: Some(true),
+                slot: Some(Box::new(SlotRequest {
+                    slot: Slot { start_unix_ms: u64::MAX, end_unix_ms: u64::MAX, schedule: u32::MAX },
+                    needs_earlier_run: true,
+                })),
+            }
+            .into(),
         };
         let set = NameSet::any((0..251).map(|n| format!("{n:0251}"))).unwrap();
-        let with_set = Acquire { set: Some(set), ..acquire.clone() };
+        let with_set = acquire.clone().with(|rest| AcquireParams { set: Some(set), ..rest });
         let release = Command::Release { lease_id, exit_code: Some(i32::MIN) };
         for command in [Command::Acquire(acquire), Command::Acquire(with_set), release] {
             let entry = Entry { wall_unix_ms: u64::MAX, command };
-            // The rest is for the head of the log entry.
-            assert!(codec::encode(&entry).len() + 2 <= entry.bytes_max(), "{entry}");
+            // The rest is for the head of the log entry, and for the tag of a whole item.
+            assert!(codec::encode(&entry).len() + 3 <= entry.bytes_max(), "{entry}");
         }
     }
 }

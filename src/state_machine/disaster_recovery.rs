@@ -61,7 +61,7 @@ impl LeaseTable {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Acquire, Command, Entry, LeaseIdState, Outcome};
+    use super::super::{Acquire, AcquireParams, Command, Entry, LeaseIdState, Outcome};
     use super::*;
     use crate::types::LeaseId;
 
@@ -70,7 +70,12 @@ mod tests {
     }
 
     fn acquire(name: &str, n: u128, seen: u64) -> Command {
-        Command::Acquire(Acquire { seen, ttl_ms: 1_000, lock_delay_ms: 500, ..Acquire::sample(name, n, "a") })
+        Command::Acquire(Acquire::sample(name, n, "a").with(|rest| AcquireParams {
+            seen,
+            ttl_ms: 1_000,
+            lock_delay_ms: 500,
+            ..rest
+        }))
     }
 
     fn apply(table: &mut LeaseTable, index: u64, command: Command) -> Outcome {

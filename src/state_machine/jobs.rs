@@ -53,7 +53,9 @@ impl LeaseTable {
     ) -> impl Iterator<Item = JobInfo> + use<'a> {
         let from = after.map_or("", Name::as_str);
         let running = self.running_jobs.with_prefix(prefix.to_owned(), from).map(|(name, ())| name);
-        let idle = self.runs.with_prefix(prefix.to_owned(), from)
+        let idle = self
+            .runs
+            .with_prefix(prefix.to_owned(), from)
             .filter(|(name, run)| !run.is_retired && !self.running_jobs.contains_key(*name))
             .map(|(name, _)| name);
 

@@ -206,7 +206,7 @@ mod tests {
     use super::*;
     use crate::{
         expiry::leader::LeaderExpiry,
-        state_machine::{Command, Entry},
+        state_machine::{AcquireParams, Command, Entry},
         types::{Drift, LeaseId, Mode, Moment, Token, limits::REASON_BYTES_MAX},
     };
 
@@ -255,31 +255,33 @@ mod tests {
                 let agent =
                     if leases.of_different_agents { format!("agent-{count}") } else { "a".to_owned() };
                 let outcome = apply(Command::Acquire(Acquire {
-                    name: name.clone(),
-                    // Distributed over the maps like random ids.
+                    name: name.clone(), // Distributed over the maps like random ids.
                     lease_id: LeaseId::from_bits(
                         u128::from(count).wrapping_mul(0x9E37_79B9_7F4A_7C15_F39C_C060_5CED_C835),
                     ),
-                    owner: owner(&agent, 1),
-                    ttl_ms: 10_000,
-                    wait: true,
-                    metadata: Bytes::from(vec![0; leases.metadata_len]),
-                    seen: 0,
-                    mode: if at < leases.holders && leases.holders > 1 {
-                        Mode::Shared
-                    } else {
-                        Mode::Exclusive
-                    },
-                    lock_delay_ms: 0,
-                    period_ms: 0,
-                    retry_failed: false,
-                    late_ms: 0,
-                    needs_durable_voters: false,
-                    unused_lease_id: None,
-                    slot: None,
-                    watchdog: None,
-                    set: None,
-                    program: None,
+                    params: AcquireParams {
+                        owner: owner(&agent, 1),
+                        ttl_ms: 10_000,
+                        wait: true,
+                        metadata: Bytes::from(vec![0; leases.metadata_len]),
+                        seen: 0,
+                        mode: if at < leases.holders && leases.holders > 1 {
+                            Mode::Shared
+                        } else {
+                            Mode::Exclusive
+                        },
+                        lock_delay_ms: 0,
+                        period_ms: 0,
+                        retry_failed: false,
+                        late_ms: 0,
+                        needs_durable_voters: false,
+                        unused_lease_id: None,
+                        slot: None,
+                        watchdog: None,
+                        set: None,
+                        program: None,
+                    }
+                    .into(),
                 }));
                 if let (true, Outcome::Granted { token }) = (leases.are_revoked, outcome) {
                     let by = AgentName::new("operator").unwrap();

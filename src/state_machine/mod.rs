@@ -129,7 +129,10 @@ pub use self::{
     slots::{MissReason, Slot},
 };
 pub(crate) use self::{
-    command::{Acquire, BATCHES_VERSION, Command, DIAGNOSIS_VERSION, Entry, Owner, Verdict},
+    command::{
+        Acquire, AcquireParams, BATCHES_VERSION, Command, CommandDifference, DIAGNOSIS_VERSION, Entry, Owner,
+        RELEASE_BYTES_MAX, Verdict,
+    },
     event::Event,
     invariants::Violation,
     jobs::JOBS_VERSION,

@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::{DIAGNOSIS_VERSION, SETS_VERSION, SLOTS_VERSION, Slot, runs::TICKS_VERSION};
 use crate::{codec::Since, types::AgentName};
 
-/// See the fields of [`Acquire`](super::Acquire) with the same names.
+/// See the fields of [`AcquireParams`](super::AcquireParams) with the same names.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RareOptions {
     pub lock_delay_ms: u64,

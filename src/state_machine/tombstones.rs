@@ -254,7 +254,7 @@ mod tests {
     #[test]
     fn slow_retry_is_granted_beside_a_fast_client_also_after_a_snapshot() {
         use crate::state_machine::{
-            Acquire, BATCHES_VERSION, Command, Entry, LeaseTable, Outcome, TableLimits,
+            Acquire, AcquireParams, BATCHES_VERSION, Command, Entry, LeaseTable, Outcome, TableLimits,
         };
         let limits = TableLimits { ended_ids: 2, ..TableLimits::default() };
         let mut table = LeaseTable { tombstones: Tombstones::new(2), limits, ..LeaseTable::default() };
@@ -274,7 +274,13 @@ mod tests {
         crate::testing::golden::check_unversioned("v5/table_with_ended_retries", &bytes);
         let mut table = LeaseTable::read_with_limits(&mut &*bytes, limits).unwrap();
         let mut acquire = |lease_id, seen| {
-            apply(&mut table, Command::Acquire(Acquire { lease_id, seen, ..Acquire::sample("x", 0, "a") }))
+            apply(
+                &mut table,
+                Command::Acquire(Acquire {
+                    lease_id,
+                    ..Acquire::sample("x", 0, "a").with(|rest| AcquireParams { seen, ..rest })
+                }),
+            )
         };
         assert_eq!(acquire(id(30), 4), Outcome::TooOld { horizon: 18 });
         assert_eq!(acquire(retry(1), 1), Outcome::TooOld { horizon: 2 }, "a late copy of a forgotten retry");

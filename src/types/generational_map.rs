@@ -128,7 +128,9 @@ impl<K: Ord + Hash + Clone, V, Old: OrderedMap<K, V>> GenerationalMap<K, V, Old>
         self.make_room_for(&key);
         match self.young.entry(key) {
             Entry::Occupied(young) => young.into_mut(),
-            Entry::Vacant(vacant) => self.old.get_mut(vacant.key()).unwrap_or_else(|| vacant.insert(V::default())),
+            Entry::Vacant(vacant) => {
+                self.old.get_mut(vacant.key()).unwrap_or_else(|| vacant.insert(V::default()))
+            }
         }
     }
 

@@ -20,7 +20,7 @@ use std::{
 use tokio::sync::Notify;
 
 use super::{
-    history_events::{HistoryEvent, HistoryEvents, EventClass, decode},
+    history_events::{EventClass, HistoryEvent, HistoryEvents, decode},
     history_gaps::HistoryGaps,
     recent_events::SharedEvents,
 };
@@ -219,8 +219,7 @@ impl HistoryLog {
             event.summary.unix_ms >= since && filter.matches(event.name(), event.summary.is_subtree)
         };
         let (mut found, mut bytes) = (Vec::new(), 0);
-        for mut event in state.events.iter().rev().filter(is_wanted).filter_map(|event| event.decode())
-        {
+        for mut event in state.events.iter().rev().filter(is_wanted).filter_map(|event| event.decode()) {
             event.name = filter.reported_name(&event.name, event.set.as_ref()).unwrap_or(event.name);
             bytes += event.size();
             if bytes > HISTORY_ANSWER_BYTES {

@@ -31,12 +31,19 @@ impl PlainEvent {
         let name_len = name.len().try_into().ok()?;
         let (plain, owner) = match *event {
             Event::Queued { set: None, ref owner, .. } => (Self::Queued { name_len }, owner),
-            Event::Granted { set: None, ref owner, ref metadata, ttl_ms, token, .. } if metadata.is_empty() => {
+            Event::Granted { set: None, ref owner, ref metadata, ttl_ms, token, .. }
+                if metadata.is_empty() =>
+            {
                 (Self::Granted { name_len, ttl_ms: ttl_ms.try_into().ok()?, token }, owner)
             }
-            Event::Ended { set: None, reason: EndReason::Released, exit_code: None, ref owner, token, .. } => {
-                (Self::Released { name_len, token }, owner)
-            }
+            Event::Ended {
+                set: None,
+                reason: EndReason::Released,
+                exit_code: None,
+                ref owner,
+                token,
+                ..
+            } => (Self::Released { name_len, token }, owner),
             _ => return None,
         };
         Some((plain, [name.as_bytes(), owner.agent.as_str().as_bytes()]))
@@ -47,7 +54,8 @@ impl PlainEvent {
     }
 
     fn split(self, texts: &[u8]) -> (&[u8], &[u8]) {
-        let (Self::Queued { name_len } | Self::Granted { name_len, .. } | Self::Released { name_len, .. }) = self;
+        let (Self::Queued { name_len } | Self::Granted { name_len, .. } | Self::Released { name_len, .. }) =
+            self;
         texts.split_at(name_len.into())
     }
 
@@ -71,7 +79,9 @@ impl PlainEvent {
                 let ttl = Duration::from_millis(ttl_ms.into());
                 ChangeKind::Granted { name, agent, token, ttl, metadata: Bytes::new() }
             }
-            Self::Released { token, .. } => ChangeKind::Ended { name, agent, token, reason: EndReason::Released },
+            Self::Released { token, .. } => {
+                ChangeKind::Ended { name, agent, token, reason: EndReason::Released }
+            }
         })
     }
 
@@ -85,7 +95,13 @@ impl PlainEvent {
     /// The encoding of [that](Self::to_past_event).
     pub(super) fn encode(self, origin: EventOrigin, texts: &[u8]) -> Option<Vec<u8>> {
         let (name, agent) = self.read(texts)?;
-        Some(PastEvent::encode_plain(origin.index, time_of(origin.wall_unix_ms), name, agent, &self.past_kind()))
+        Some(PastEvent::encode_plain(
+            origin.index,
+            time_of(origin.wall_unix_ms),
+            name,
+            agent,
+            &self.past_kind(),
+        ))
     }
 
     fn past_kind(self) -> PastEventKind {

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::{
-    state_machine::{Acquire, Command, Entry},
+    state_machine::{Acquire, AcquireParams, Command, Entry},
     types::{AgentName, Mode, Token, ceil_ms, limits::STALL_TICK},
 };
 
@@ -66,8 +66,8 @@ fn finish(expiry: &mut LeaderExpiry, table: &LeaseTable) {
 #[test]
 fn each_step_enters_a_limited_number_of_deadlines() {
     let waiting = |n| Acquire::sample("one", n, "a");
-    let shared = |n| Acquire { mode: Mode::Shared, ..Acquire::sample("one", n, "a") };
-    let many_ttls = |n| Acquire { ttl_ms: 1_000_000 - 100 * n as u64, ..plain(n) };
+    let shared = |n| Acquire::sample("one", n, "a").with(|rest| AcquireParams { mode: Mode::Shared, ..rest });
+    let many_ttls = |n| plain(n).with(|rest| AcquireParams { ttl_ms: 1_000_000 - 100 * n as u64, ..rest });
 
     for acquire in [plain, waiting, shared, many_ttls] {
         let table = crowded_table(acquire);
@@ -90,7 +90,9 @@ fn each_step_enters_a_limited_number_of_deadlines() {
 
 #[test]
 fn short_lease_does_not_wait_for_the_deadlines_of_longer_ones() {
-    let table = crowded_table(|n| Acquire { ttl_ms: if n == LAST { 100 } else { 10_000 }, ..plain(n) });
+    let table = crowded_table(|n| {
+        plain(n).with(|rest| AcquireParams { ttl_ms: if n == LAST { 100 } else { 10_000 }, ..rest })
+    });
     let mut expiry = take_over(&table);
 
     assert_eq!(expiry.take_expired(at(1_100), 9), []);

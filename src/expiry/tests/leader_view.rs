@@ -41,7 +41,6 @@ impl LeaderExpiry {
 
     /// Whether [`take_expired`](Self::take_expired) would return something.
     pub(crate) fn has_expired(&self, now: Moment) -> bool {
-        self.paused_since.is_none()
-            && self.by_time.first_if(|key| self.moment(key.at) <= now).is_some()
+        self.paused_since.is_none() && self.by_time.first_if(|key| self.moment(key.at) <= now).is_some()
     }
 }

@@ -19,7 +19,7 @@ use crate::{
     },
     rpc::{BatchedRequest, RequestError, Response},
     runtime::{self, BoxFuture, lock},
-    state_machine::{Acquire, Outcome, Owner},
+    state_machine::{Acquire, AcquireParams, Outcome, Owner},
     types::{LeaseId, Moment, floor_ms, limits::ACQUIRES_IN_FLIGHT_MAX},
     will::{Entry, Slot},
 };
@@ -88,12 +88,13 @@ impl Acquisition {
     }
 
     /// Uses a new lease id, unless the caller has given up. `seen` was read before, so the id can't have ended at that index or earlier.
-    /// The request must be sent after `now`.
+    /// The request must be sent after `now`. It shares the parameters of the last one in its batch, if they are equal.
     pub(in crate::lease) fn begin_request(
         self: &Arc<Self>,
-        owner: Owner,
+        owner: &Owner,
         seen: u64,
         now: Moment,
+        last_params: &mut Option<Arc<AcquireParams>>,
     ) -> Option<Acquire> {
         let mut progress = lock(&self.requests.progress);
         let Progress::Waiting(in_will) = &mut *progress else { return None };
@@ -113,10 +114,8 @@ impl Acquisition {
             self.context.renewer.will_slots.keep(lease_id, slot);
         }
 
-        Some(Acquire {
-            name: self.options.name.clone(),
-            lease_id,
-            owner,
+        let params = AcquireParams {
+            owner: owner.clone(),
             ttl_ms: floor_ms(self.ttl),
             wait: self.options.wait,
             metadata: self.options.metadata.clone(),
@@ -132,7 +131,10 @@ impl Acquisition {
             unused_lease_id: lock(&self.requests.last_run_id).as_deref().copied(),
             watchdog: self.options.watchdog,
             slot: self.options.slot.clone(),
-        })
+        };
+        last_params.take_if(|last| **last != params);
+        let params = last_params.get_or_insert_with(|| Arc::new(params)).clone();
+        Some(Acquire { name: self.options.name.clone(), lease_id, params })
     }
 
     /// Requests the lease with a new id, until there is an answer. `None` if the agent is overloaded, or if another cluster has

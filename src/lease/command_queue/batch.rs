@@ -60,7 +60,7 @@ impl Queued {
     /// Releases have a class of their own in the admission, so they share no request with acquires.
     fn is_release(&self) -> bool {
         match &self.command {
-            Command::Ready(request) => matches!(**request, BatchedRequest::Release { .. }),
+            Command::Ready(request) => matches!(request, BatchedRequest::Release { .. }),
             command => matches!(command, Command::Release(..)),
         }
     }
@@ -239,7 +239,7 @@ impl Batch {
                     requests.push(BatchedRequest::Release { lease_id: release.lease_id(), exit_code });
                 }
                 Command::Renew(id) => renewals.push(id),
-                Command::Ready(ref request) => requests.push(BatchedRequest::clone(request)),
+                Command::Ready(ref request) => requests.push(request.clone()),
             }
         }
         let call = if renewals.is_empty() { Call::commands(requests) } else { Call::renewals(renewals) };
@@ -264,10 +264,13 @@ impl Batch {
         };
         let seen = seen.map_err(RequestError::of_read)?;
         let now = requester.clock().now();
+        let mut last_params = None;
         acquires.retain_mut(|queued| {
             let Command::Acquire(acquisition) = &queued.command else { return true };
-            let Some(acquire) = acquisition.begin_request(owner.clone(), seen, now) else { return false };
-            queued.command = Command::Ready(Box::new(BatchedRequest::Acquire(acquire)));
+            let Some(acquire) = acquisition.begin_request(&owner, seen, now, &mut last_params) else {
+                return false;
+            };
+            queued.command = Command::Ready(BatchedRequest::Acquire(acquire));
             true
         });
         Ok(())

@@ -6,7 +6,7 @@ use tempfile::TempDir;
 
 use super::{lease_table::BUDGET_BYTES, *};
 use crate::{
-    state_machine::{self, Acquire, Entry, LeaseTable, Outcome},
+    state_machine::{self, Acquire, AcquireParams, Entry, LeaseTable, Outcome},
     testing::archive,
     types::{
         Token,
@@ -84,8 +84,8 @@ fn vote_and_marks_change_only_their_format_version() {
 #[test]
 fn memory_budget_has_room_for_the_largest_table_of_format_3() {
     let (name, agent) = ("n".repeat(NAME_BYTES_MAX), "a".repeat(AGENT_NAME_BYTES_MAX));
-    let largest =
-        Acquire { metadata: vec![0; METADATA_BYTES_MAX].into(), ..Acquire::sample(&name, 1, &agent) };
+    let largest = Acquire::sample(&name, 1, &agent)
+        .with(|rest| AcquireParams { metadata: vec![0; METADATA_BYTES_MAX].into(), ..rest });
     let mut table = LeaseTable::new();
     let mut apply =
         |index, command| table.apply(index, 1, &Entry { wall_unix_ms: 0, command }, &mut Vec::new());

@@ -20,7 +20,7 @@ async fn apply(machine: &mut StateMachineAdapter, commands: Vec<Command>) {
     let mut entries = Vec::new();
     for (index, command) in (applied.map_or(1, |id| id.index + 1)..).zip(commands) {
         let log_id = types::LogId::new(types::leader_of(1), index);
-        let payload = EntryPayload::Normal(Proposal::new(Entry { wall_unix_ms: 0, command }, Vec::new()));
+        let payload = EntryPayload::Normal(Proposal::from(Entry { wall_unix_ms: 0, command }));
         entries.push(Ok((types::Entry { log_id, payload }, None)));
     }
     machine.apply(stream::iter(entries)).await.unwrap();

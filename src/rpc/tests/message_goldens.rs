@@ -17,8 +17,8 @@ use crate::{
         RequestError, Response, TimedRequest,
     },
     state_machine::{
-        Acquire, EndReason, ExpiryCause, FinalState, HolderInfo, JobInfo, LockDelayInfo, NameReport, Outcome,
-        Owner, Revocation, RunInfo, TransferTo, WaiterInfo,
+        Acquire, AcquireParams, EndReason, ExpiryCause, FinalState, HolderInfo, JobInfo, LockDelayInfo,
+        NameReport, Outcome, Owner, Revocation, RunInfo, TransferTo, WaiterInfo,
     },
     testing::golden,
     types::{AgentName, LeaseId, Mode, Name, NameSet, NodeId, SetInfo, Token, limits},
@@ -47,22 +47,25 @@ fn acquire() -> Acquire {
     Acquire {
         name: name(),
         lease_id: id(0x11),
-        owner: owner(),
-        ttl_ms: LARGE,
-        wait: true,
-        metadata: Bytes::from_static(b"pid 7"),
-        seen: LARGE,
-        mode: Mode::Permits { of: 1 << 17 },
-        lock_delay_ms: LARGE,
-        period_ms: LARGE,
-        retry_failed: true,
-        late_ms: 0,
-        needs_durable_voters: false,
-        unused_lease_id: None,
-        slot: None,
-        watchdog: None,
-        set: None,
-        program: None,
+        params: AcquireParams {
+            owner: owner(),
+            ttl_ms: LARGE,
+            wait: true,
+            metadata: Bytes::from_static(b"pid 7"),
+            seen: LARGE,
+            mode: Mode::Permits { of: 1 << 17 },
+            lock_delay_ms: LARGE,
+            period_ms: LARGE,
+            retry_failed: true,
+            late_ms: 0,
+            needs_durable_voters: false,
+            unused_lease_id: None,
+            slot: None,
+            watchdog: None,
+            set: None,
+            program: None,
+        }
+        .into(),
     }
 }
 
@@ -432,6 +435,17 @@ fn encoding_of_responses_matches_golden_files() {
 }
 
 #[test]
+fn batch_with_differences_matches_its_golden_file() {
+    let other = Acquire { name: Name::new("other").unwrap(), lease_id: id(0x22), ..acquire() };
+    let longer = acquire().with(|rest| AcquireParams { ttl_ms: rest.ttl_ms + 1, ..rest });
+    let batch = Request::Batch([acquire(), other, longer].map(BatchedRequest::Acquire).into());
+
+    let golden = golden::check_at_least_in(8, "rpc/batch_with_differences", &batch);
+    assert!(golden.len() < codec::encode_for(7, &batch).len());
+    golden::check_decoder::<Request>(&[golden]);
+}
+
+#[test]
 fn encoding_of_renew_results_matches_golden_files() {
     let all = vec![RenewResult::Extended, RenewResult::Rejected(RenewRejection::Expiring)];
     let goldens = check_all("renew", all, |result| match result {
@@ -503,29 +517,32 @@ fn largest_requests_are_within_the_limit() {
     let largest = Acquire {
         name: Name::new("n".repeat(limits::NAME_BYTES_MAX)).unwrap(),
         lease_id: LeaseId::from_bits(u128::MAX),
-        owner: Owner {
-            agent: AgentName::new("a".repeat(limits::AGENT_NAME_BYTES_MAX)).unwrap(),
-            node: NodeId::from_bits(u64::MAX),
-        },
-        ttl_ms: u64::MAX,
-        wait: true,
-        metadata: vec![0xff; limits::METADATA_BYTES_MAX].into(),
-        seen: u64::MAX,
-        mode: Mode::Permits { of: u32::MAX },
-        lock_delay_ms: u64::MAX,
-        period_ms: u64::MAX,
-        late_ms: u64::MAX,
-        needs_durable_voters: true,
-        unused_lease_id: Some(LeaseId::from_bits(u128::MAX)),
-        slot: None,
-        watchdog: Some(true),
-        retry_failed: true,
-        set: None,
-        program: Some(AgentName::new("p".repeat(limits::AGENT_NAME_BYTES_MAX)).unwrap()),
+        params: AcquireParams {
+            owner: Owner {
+                agent: AgentName::new("a".repeat(limits::AGENT_NAME_BYTES_MAX)).unwrap(),
+                node: NodeId::from_bits(u64::MAX),
+            },
+            ttl_ms: u64::MAX,
+            wait: true,
+            metadata: vec![0xff; limits::METADATA_BYTES_MAX].into(),
+            seen: u64::MAX,
+            mode: Mode::Permits { of: u32::MAX },
+            lock_delay_ms: u64::MAX,
+            period_ms: u64::MAX,
+            late_ms: u64::MAX,
+            needs_durable_voters: true,
+            unused_lease_id: Some(LeaseId::from_bits(u128::MAX)),
+            slot: None,
+            watchdog: Some(true),
+            retry_failed: true,
+            set: None,
+            program: Some(AgentName::new("p".repeat(limits::AGENT_NAME_BYTES_MAX)).unwrap()),
+        }
+        .into(),
     };
     let length = limits::SET_BYTES_MAX / limits::SET_NAMES_MAX;
     let set = NameSet::any((0..limits::SET_NAMES_MAX).map(|n| format!("{n:length$}"))).unwrap();
-    let with_set = Request::Acquire(Acquire { set: Some(set), ..largest.clone() });
+    let with_set = Request::Acquire(largest.clone().with(|rest| AcquireParams { set: Some(set), ..rest }));
     assert!(codec::encode(&with_set).len() + 64 < limits::REQUEST_BYTES_MAX);
     for request in [Request::Renew { leases }, Request::Acquire(largest)] {
         let bytes = crate::codec::encode(&TimedRequest { request, timeout: Duration::MAX });

@@ -4,7 +4,10 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::{Acquire, Command, Entry, Event, LeaseIdState, LeaseTable, Owner, SWEEP_VERSION, TableLimits};
+use super::{
+    Acquire, AcquireParams, Command, Entry, Event, LeaseIdState, LeaseTable, Owner, SWEEP_VERSION,
+    TableLimits,
+};
 use crate::types::{AgentName, LeaseId, Mode, Name, NameSet, NodeId, Token};
 
 const TERM: u64 = 1;
@@ -63,22 +66,25 @@ impl TableBench {
         self.apply(Command::Acquire(Acquire {
             name,
             lease_id,
-            owner: self.owner.clone(),
-            ttl_ms: 10_000,
-            wait: true,
-            metadata: Bytes::new(),
-            seen: self.index,
-            mode: Mode::Exclusive,
-            lock_delay_ms: 0,
-            period_ms: 0,
-            retry_failed: false,
-            late_ms: 0,
-            needs_durable_voters: false,
-            unused_lease_id: None,
-            slot: None,
-            watchdog: Some(false),
-            set,
-            program,
+            params: AcquireParams {
+                owner: self.owner.clone(),
+                ttl_ms: 10_000,
+                wait: true,
+                metadata: Bytes::new(),
+                seen: self.index,
+                mode: Mode::Exclusive,
+                lock_delay_ms: 0,
+                period_ms: 0,
+                retry_failed: false,
+                late_ms: 0,
+                needs_durable_voters: false,
+                unused_lease_id: None,
+                slot: None,
+                watchdog: Some(false),
+                set,
+                program,
+            }
+            .into(),
         }));
         lease_id
     }

@@ -132,23 +132,25 @@ impl Comparison {
                 let command = Command::Acquire(Acquire {
                     name: name(*n),
                     lease_id,
-                    owner: Owner { agent: agent(*a), node: NodeId::from_bits(*a as u64) },
-                    ttl_ms: 1_000 + *a as u64,
-                    wait: *wait,
-                    metadata: Bytes::from(vec![*a as u8; *a]),
-                    seen: self.table.applied().saturating_sub(*lag),
-                    mode,
-                    lock_delay_ms: if *has_lock_delay && mode == Mode::Exclusive { 500 } else { 0 },
-                    // The time of ten entries.
-                    period_ms: if *run > 0 && mode == Mode::Exclusive { 100 } else { 0 },
-                    retry_failed: *run == 2,
-                    late_ms: 40 * (*a as u64 % 4),
-                    needs_durable_voters: false,
-                    unused_lease_id,
-                    watchdog: [None, Some(false), Some(true)][*a % 3],
-                    slot: None,
-                    set: None,
-                    program: None,
+                    params: AcquireParams {
+                        owner: Owner { agent: agent(*a), node: NodeId::from_bits(*a as u64) },
+                        ttl_ms: 1_000 + *a as u64,
+                        wait: *wait,
+                        metadata: Bytes::from(vec![*a as u8; *a]),
+                        seen: self.table.applied().saturating_sub(*lag),
+                        mode,
+                        lock_delay_ms: if *has_lock_delay && mode == Mode::Exclusive { 500 } else { 0 }, // The time of ten entries.
+                        period_ms: if *run > 0 && mode == Mode::Exclusive { 100 } else { 0 },
+                        retry_failed: *run == 2,
+                        late_ms: 40 * (*a as u64 % 4),
+                        needs_durable_voters: false,
+                        unused_lease_id,
+                        watchdog: [None, Some(false), Some(true)][*a % 3],
+                        slot: None,
+                        set: None,
+                        program: None,
+                    }
+                    .into(),
                 });
                 self.modes.insert(lease_id, mode);
                 if !sent {
@@ -187,9 +189,7 @@ impl Comparison {
                 let program = (option == 3).then(|| agent(a / 2));
                 Command::Acquire(Acquire {
                     name: set.first().clone(),
-                    set: set.unless_plain(),
-                    program,
-                    ..plain
+                    ..plain.with(|rest| AcquireParams { set: set.unless_plain(), program, ..rest })
                 })
             }
             Operation::Invalid { like, kind } => self.invalid(*like, *kind)?,
@@ -261,12 +261,13 @@ impl Comparison {
             .iter()
             .filter_map(|c| if let Command::Acquire(a) = c { Some(a) } else { None })
             .collect();
-        let mut a = (*acquires.get(like % acquires.len().max(1))?).clone();
+        let mut acquire = (*acquires.get(like % acquires.len().max(1))?).clone();
+        let a = std::sync::Arc::make_mut(&mut acquire.params);
         match kind % 12 {
             0 => a.ttl_ms = 0,
             1 => a.ttl_ms = 86_400_001,
             2 => a.metadata = vec![0; 4097].into(),
-            3 => (a.name, a.set) = (name(like + 1), None),
+            3 => (acquire.name, a.set) = (name(like + 1), None),
             4 => a.owner.agent = agent(like),
             5 => a.mode = Mode::Permits { of: 0 },
             6 => a.mode = Mode::Permits { of: 100_001 },
@@ -279,9 +280,9 @@ impl Comparison {
         }
         if kind >= 200 {
             a.seen += u64::from(kind);
-            self.faulty_ids.insert(a.lease_id);
+            self.faulty_ids.insert(acquire.lease_id);
         }
-        Some(Command::Acquire(a))
+        Some(Command::Acquire(acquire))
     }
 
     /// A command from arbitrary bytes. Its lease id counts as faulty, because it was not drawn at random.

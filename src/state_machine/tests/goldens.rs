@@ -40,22 +40,25 @@ fn acquire() -> Acquire {
     Acquire {
         name: name(),
         lease_id: id(0x11),
-        owner: owner("agent-a"),
-        ttl_ms: 10_000,
-        wait: true,
-        metadata: Bytes::from_static(b"pid 7"),
-        seen: 41,
-        mode: Mode::Exclusive,
-        lock_delay_ms: 0,
-        period_ms: 0,
-        retry_failed: false,
-        late_ms: 0,
-        needs_durable_voters: false,
-        unused_lease_id: None,
-        slot: None,
-        watchdog: None,
-        set: None,
-        program: None,
+        params: AcquireParams {
+            owner: owner("agent-a"),
+            ttl_ms: 10_000,
+            wait: true,
+            metadata: Bytes::from_static(b"pid 7"),
+            seen: 41,
+            mode: Mode::Exclusive,
+            lock_delay_ms: 0,
+            period_ms: 0,
+            retry_failed: false,
+            late_ms: 0,
+            needs_durable_voters: false,
+            unused_lease_id: None,
+            slot: None,
+            watchdog: None,
+            set: None,
+            program: None,
+        }
+        .into(),
     }
 }
 
@@ -312,14 +315,16 @@ fn table() -> LeaseTable {
         Command::Acquire(Acquire {
             name: Name::new(text).unwrap(),
             lease_id: id(n),
-            owner: owner(&format!("agent-{n}")),
-            seen: 0,
-            ..acquire()
+            ..acquire().with(|rest| AcquireParams { owner: owner(&format!("agent-{n}")), seen: 0, ..rest })
         })
     };
     let acquire_permit = |n: u8| {
         let (name, lease_id, mode) = (Name::new("shared").unwrap(), id(n), Mode::Permits { of: 5 });
-        Command::Acquire(Acquire { name, lease_id, mode, seen: 0, ..acquire() })
+        Command::Acquire(Acquire {
+            name,
+            lease_id,
+            ..acquire().with(|rest| AcquireParams { mode, seen: 0, ..rest })
+        })
     };
     let log = [
         Command::Bootstrap { tokens_above: Token::new(1 << 60), has_no_predecessor: false },
@@ -342,18 +347,14 @@ fn table() -> LeaseTable {
         Command::Acquire(Acquire {
             name: Name::new("delayed").unwrap(),
             lease_id: id(9),
-            lock_delay_ms: 1 << 24,
-            seen: 0,
-            ..acquire()
+            ..acquire().with(|rest| AcquireParams { lock_delay_ms: 1 << 24, seen: 0, ..rest })
         }),
         Command::Expire { term: 1, targets: vec![(id(9), Some(Token::new((1 << 60) + 6)))], causes: vec![] },
         Command::SetMemoryBudget { bytes: 1 << 40, seen: 1 },
         Command::Acquire(Acquire {
             name: Name::new("nightly").unwrap(),
             lease_id: id(10),
-            period_ms: 1 << 24,
-            seen: 16,
-            ..acquire()
+            ..acquire().with(|rest| AcquireParams { period_ms: 1 << 24, seen: 16, ..rest })
         }),
         Command::Release { lease_id: id(10), exit_code: Some(1) },
     ];
@@ -398,7 +399,11 @@ fn snapshot_with_many_records_restores_to_the_same_table() {
         let lease_id = |kind: u128| LeaseId::from_bits(u128::from(n) << 8 | kind);
         let acquire_name = |name: String, kind| {
             let (name, lease_id) = (Name::new(name).unwrap(), lease_id(kind));
-            Command::Acquire(Acquire { name, lease_id, seen: 0, ..acquire() })
+            Command::Acquire(Acquire {
+                name,
+                lease_id,
+                ..acquire().with(|rest| AcquireParams { seen: 0, ..rest })
+            })
         };
         apply(acquire_name(format!("name-{n}"), 0));
         apply(acquire_name("queue".to_owned(), 1));
@@ -424,8 +429,7 @@ fn restored_leases_are_indexed_in_the_order_of_their_ids() {
         Command::Acquire(Acquire {
             name,
             lease_id: LeaseId::from_bits(n * 389 % 1_009),
-            seen: 0,
-            ..acquire()
+            ..acquire().with(|rest| AcquireParams { seen: 0, ..rest })
         })
     });
     for command in std::iter::once(bootstrap).chain(acquires) {

@@ -89,13 +89,13 @@ impl World {
                 let owner = Owner { node: NodeId::from_bits(group), ..plain.owner.clone() };
                 world.leases[program].push((plain.lease_id, next));
                 world.next[program] += 1;
-                Command::Acquire(Acquire {
+                Command::Acquire(plain.with(|rest| AcquireParams {
                     set: set.unless_plain(),
                     mode,
                     owner,
                     seen: self.table.applied,
-                    ..plain
-                })
+                    ..rest
+                }))
             }
             None => Command::Release { lease_id: world.leases[program].remove(0).0, exit_code: None },
         };

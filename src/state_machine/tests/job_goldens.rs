@@ -6,7 +6,10 @@ use super::*;
 fn encoding_of_ticks_matches_golden_files() {
     const NOW: u64 = 1_700_000_000_000;
     let run = |n| {
-        Command::Acquire(Acquire { lease_id: id(n), seen: 0, period_ms: 1_000, late_ms: 300, ..acquire() })
+        Command::Acquire(Acquire {
+            lease_id: id(n),
+            ..acquire().with(|rest| AcquireParams { seen: 0, period_ms: 1_000, late_ms: 300, ..rest })
+        })
     };
     golden::check("table/command_acquire_late", &Entry { wall_unix_ms: NOW, command: run(1) });
     let mut table = LeaseTable::new();
@@ -32,8 +35,16 @@ fn encoding_of_slots_matches_golden_files() {
     let entry = |command| Entry { wall_unix_ms: SLOT.start_unix_ms, command };
     let run = |n| {
         let slot = Some(Box::new(SlotRequest { slot: SLOT, needs_earlier_run: n > 1 }));
-        let job = Acquire { period_ms: SLOT.period_ms(), retry_failed: true, slot, ..acquire() };
-        entry(Command::Acquire(Acquire { lease_id: id(n), seen: 0, ..job }))
+        let job = acquire().with(|rest| AcquireParams {
+            period_ms: SLOT.period_ms(),
+            retry_failed: true,
+            slot,
+            ..rest
+        });
+        entry(Command::Acquire(Acquire {
+            lease_id: id(n),
+            ..job.with(|rest| AcquireParams { seen: 0, ..rest })
+        }))
     };
     let bootstrap =
         |has_no_predecessor| Command::Bootstrap { tokens_above: Token::new(7), has_no_predecessor };
@@ -55,9 +66,18 @@ fn encoding_of_slots_matches_golden_files() {
 #[test]
 fn encoding_of_unused_runs_matches_golden_files() {
     const NOW: u64 = 1_700_000_000_000;
-    let run = Acquire { lease_id: id(1), seen: 0, period_ms: 1_000, ..acquire() };
-    let again =
-        Acquire { lease_id: id(2), needs_durable_voters: true, unused_lease_id: Some(id(1)), ..run.clone() };
+    let run = Acquire {
+        lease_id: id(1),
+        ..acquire().with(|rest| AcquireParams { seen: 0, period_ms: 1_000, ..rest })
+    };
+    let again = Acquire {
+        lease_id: id(2),
+        ..run.clone().with(|rest| AcquireParams {
+            needs_durable_voters: true,
+            unused_lease_id: Some(id(1)),
+            ..rest
+        })
+    };
     golden::check(
         "table/command_acquire_again",
         &Entry { wall_unix_ms: NOW, command: Command::Acquire(again) },

@@ -93,14 +93,14 @@ impl Acquire {
             if text.contains('|') { NameSet::any(names) } else { NameSet::all(names, subtrees) }.unwrap();
 
         let plain = Self::sample(set.first().as_str(), applied.into(), "a");
-        Self {
+        plain.with(|rest| AcquireParams {
             set: set.unless_plain(),
             mode: if text.contains('~') { Mode::Shared } else { Mode::Exclusive },
             wait: !text.starts_with('?'),
-            owner: Owner { node: NodeId::from_bits(program), ..plain.owner.clone() },
+            owner: Owner { node: NodeId::from_bits(program), ..rest.owner.clone() },
             seen: applied,
-            ..plain
-        }
+            ..rest
+        })
     }
 }
 

@@ -1,34 +1,44 @@
 //! Methods of the lease table that only tests and the fuzzer use.
 
-use super::{LeaseTable, TableLimits, Tombstones, snapshot::SnapshotError};
+use std::sync::Arc;
+
 #[cfg(test)]
-use super::{Owner, command::Acquire};
+use super::Owner;
+use super::{Acquire, AcquireParams, LeaseTable, TableLimits, Tombstones, snapshot::SnapshotError};
 #[cfg(test)]
 use crate::types::{AgentName, LeaseId, Mode, Name, NodeId};
 
-#[cfg(test)]
 impl Acquire {
+    /// The same name and lease id with other parameters.
+    pub(crate) fn with(self, change: impl FnOnce(AcquireParams) -> AcquireParams) -> Self {
+        Self { params: Arc::new(change(Arc::unwrap_or_clone(self.params))), ..self }
+    }
+
     /// An exclusive acquire of 10 s, which waits. Tests change the other fields.
+    #[cfg(test)]
     pub(crate) fn sample(name: &str, lease_id: u128, agent: &str) -> Self {
-        Self {
+        Acquire {
             name: Name::new(name).unwrap(),
             lease_id: LeaseId::from_bits(lease_id),
-            owner: Owner { agent: AgentName::new(agent).unwrap(), node: NodeId::from_bits(1) },
-            ttl_ms: 10_000,
-            wait: true,
-            metadata: bytes::Bytes::new(),
-            seen: 0,
-            mode: Mode::Exclusive,
-            lock_delay_ms: 0,
-            period_ms: 0,
-            retry_failed: false,
-            late_ms: 0,
-            needs_durable_voters: false,
-            unused_lease_id: None,
-            slot: None,
-            watchdog: None,
-            set: None,
-            program: None,
+            params: AcquireParams {
+                owner: Owner { agent: AgentName::new(agent).unwrap(), node: NodeId::from_bits(1) },
+                ttl_ms: 10_000,
+                wait: true,
+                metadata: bytes::Bytes::new(),
+                seen: 0,
+                mode: Mode::Exclusive,
+                lock_delay_ms: 0,
+                period_ms: 0,
+                retry_failed: false,
+                late_ms: 0,
+                needs_durable_voters: false,
+                unused_lease_id: None,
+                slot: None,
+                watchdog: None,
+                set: None,
+                program: None,
+            }
+            .into(),
         }
     }
 }

@@ -28,7 +28,7 @@ use super::{
 };
 use crate::{
     expiry::leader::{LeaderExpiry, TimerStatus},
-    state_machine::{Acquire, Command, Entry, Event, LeaseTable, Outcome, Owner},
+    state_machine::{Acquire, AcquireParams, Command, Entry, Event, LeaseTable, Outcome, Owner},
     types::{AgentName, LeaseId, Mode, Moment, Name, NodeId, Token, limits::EXPIRE_MAX},
 };
 
@@ -393,28 +393,31 @@ impl ModelState {
             RequestKind::Acquire | RequestKind::Renew => Command::Acquire(Acquire {
                 name: Name::new("name").unwrap(),
                 lease_id,
-                owner: Owner {
-                    agent: AgentName::new(["a", "b"][id.client() % CLIENTS]).unwrap(),
-                    node: NodeId::from_bits(id.client() as u64),
-                },
-                ttl_ms: u64::try_from(config.ttl().as_millis()).unwrap(),
-                wait: true,
-                metadata: Bytes::new(),
-                seen: match config.is(Mutant::RetryGetsNewIndex) {
-                    true => self.index - 1,
-                    false => self.seen[id.index()],
-                },
-                mode: Mode::Exclusive,
-                lock_delay_ms: 0,
-                period_ms: 0,
-                retry_failed: false,
-                late_ms: 0,
-                needs_durable_voters: false,
-                unused_lease_id: None,
-                slot: None,
-                watchdog: None,
-                set: None,
-                program: None,
+                params: AcquireParams {
+                    owner: Owner {
+                        agent: AgentName::new(["a", "b"][id.client() % CLIENTS]).unwrap(),
+                        node: NodeId::from_bits(id.client() as u64),
+                    },
+                    ttl_ms: u64::try_from(config.ttl().as_millis()).unwrap(),
+                    wait: true,
+                    metadata: Bytes::new(),
+                    seen: match config.is(Mutant::RetryGetsNewIndex) {
+                        true => self.index - 1,
+                        false => self.seen[id.index()],
+                    },
+                    mode: Mode::Exclusive,
+                    lock_delay_ms: 0,
+                    period_ms: 0,
+                    retry_failed: false,
+                    late_ms: 0,
+                    needs_durable_voters: false,
+                    unused_lease_id: None,
+                    slot: None,
+                    watchdog: None,
+                    set: None,
+                    program: None,
+                }
+                .into(),
             }),
         }
     }

@@ -81,8 +81,9 @@ impl<'a> Choices<'a> {
 /// after encoding and decoding it again.
 pub(crate) fn check_round_trip<T: Serialize + DeserializeOwned + PartialEq + Debug>(bytes: &[u8]) {
     if let Ok(value) = codec::decode::<T>(bytes) {
-        let encoded = codec::encode(&value);
-        assert_eq!(codec::decode(&encoded), Ok(value), "the decoded value differs");
+        for encoded in [codec::encode(&value), codec::encode_for(codec::FORMAT_VERSION, &value)] {
+            assert_eq!(codec::decode(&encoded).as_ref(), Ok(&value), "the decoded value differs");
+        }
     }
 }
 

@@ -26,7 +26,17 @@ use crate::codec;
 /// Checks that the value is encoded as in the golden file, and that the file decodes to the value. Returns
 /// the bytes of the file.
 pub(crate) fn check<T: Serialize + DeserializeOwned + PartialEq + Debug>(name: &str, value: &T) -> Vec<u8> {
-    let bytes = codec::encode(value);
+    check_at_least_in(codec::OLDEST_FORMAT_VERSION, name, value)
+}
+
+/// The same for a value that a later version encodes in another way.
+pub(crate) fn check_at_least_in<T: Serialize + DeserializeOwned + PartialEq + Debug>(
+    version: u8,
+    name: &str,
+    value: &T,
+) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    codec::encode_at_least_in(version, value, &mut bytes);
     // The first byte is the format version.
     let golden = check_file(&folder(bytes[0]).join(format!("{name}.hex")), &bytes);
     let decoded: T = codec::decode(&golden).unwrap_or_else(|error| panic!("golden file {name}: {error}"));

@@ -9,7 +9,7 @@ fn expire_holder_and_waiter() -> Command {
 }
 
 fn acquire_with_watchdog(n: u128, watchdog: Option<bool>) -> Command {
-    Command::Acquire(Acquire { watchdog, ..acquire(n) })
+    Command::Acquire(acquire(n).with(|rest| AcquireParams { watchdog, ..rest }))
 }
 
 #[test]

@@ -46,11 +46,11 @@ fn owner(text: &str) -> Owner {
 /// An acquire of "orders" by agent `a<n>`, which waits.
 fn acquire(n: u128) -> Acquire {
     let agent = format!("a{n}");
-    Acquire {
+    Acquire::sample("orders", n, &agent).with(|rest| AcquireParams {
         owner: owner(&agent),
         metadata: Bytes::from_static(b"m"),
-        ..Acquire::sample("orders", n, &agent)
-    }
+        ..rest
+    })
 }
 
 fn transfer(n: u128, to: TransferTo, attempt: u64) -> Command {
@@ -193,7 +193,7 @@ fn late_duplicate_of_an_ended_acquire_is_never_granted() {
 #[test]
 fn duplicate_of_a_refused_acquire_is_not_granted() {
     let mut scenario = Scenario::with_queue(1);
-    let without_waiting = Command::Acquire(Acquire { wait: false, ..acquire(2) });
+    let without_waiting = Command::Acquire(acquire(2).with(|rest| AcquireParams { wait: false, ..rest }));
     let Outcome::Held(holder) = scenario.apply(without_waiting.clone()) else { panic!() };
     assert_eq!((holder.agent, holder.token, holder.waiters), (agent(1), token(1), 0));
     assert_eq!(holder.since.timestamp_millis(), 7);
@@ -203,7 +203,7 @@ fn duplicate_of_a_refused_acquire_is_not_granted() {
     assert_eq!(scenario.apply(without_waiting), Outcome::AlreadyEnded { state: FinalState::Refused });
     // The holder itself is refused like others if it asks again.
     scenario.acquire(4);
-    let again = Acquire { wait: false, owner: owner("a4"), ..acquire(5) };
+    let again = acquire(5).with(|rest| AcquireParams { wait: false, owner: owner("a4"), ..rest });
     assert!(matches!(scenario.apply(Command::Acquire(again)), Outcome::Held(_)));
 }
 
@@ -216,18 +216,18 @@ fn acquire_older_than_the_remembered_ids_is_refused() {
     assert_eq!(scenario.table.horizon(), 3);
     assert_eq!(scenario.table.state(&id(1)), LeaseIdState::Unknown);
     // A duplicate of 1 has seen at most index 1.
-    let duplicate = Acquire { seen: 1, ..acquire(1) };
+    let duplicate = acquire(1).with(|rest| AcquireParams { seen: 1, ..rest });
     assert_eq!(scenario.apply(Command::Acquire(duplicate)), Outcome::TooOld { horizon: 3 });
-    let slow = Acquire { seen: 2, ..acquire(3) };
+    let slow = acquire(3).with(|rest| AcquireParams { seen: 2, ..rest });
     assert_eq!(scenario.apply(Command::Acquire(slow.clone())), Outcome::TooOld { horizon: 3 });
-    let fresh = Acquire { seen: 3, ..slow };
+    let fresh = slow.with(|rest| AcquireParams { seen: 3, ..rest });
     assert_eq!(scenario.apply(Command::Acquire(fresh)), Outcome::Granted { token: token(2) });
 }
 
 #[test]
 fn acquire_that_claims_to_have_seen_its_own_index_is_refused_for_good() {
     let mut scenario = Scenario::new();
-    let invalid = Acquire { seen: 2, ..acquire(1) };
+    let invalid = acquire(1).with(|rest| AcquireParams { seen: 2, ..rest });
     let refusal = Outcome::Refused(CommandError::SeenAhead { seen: 2, index: 2 });
     assert_eq!(scenario.apply(Command::Acquire(invalid.clone())), refusal);
     assert_eq!(
@@ -235,7 +235,7 @@ fn acquire_that_claims_to_have_seen_its_own_index_is_refused_for_good() {
         Outcome::AlreadyEnded { state: FinalState::Refused }
     );
     assert_eq!(
-        scenario.apply(Command::Acquire(Acquire { seen: 3, ..acquire(2) })),
+        scenario.apply(Command::Acquire(acquire(2).with(|rest| AcquireParams { seen: 3, ..rest }))),
         Outcome::Granted { token: token(1) }
     );
 }
@@ -245,14 +245,14 @@ fn lease_id_in_use_is_refused_to_other_agents_and_for_other_names() {
     let mut scenario = Scenario::with_queue(2);
     for n in [1, 2] {
         let other_name = Acquire { name: name("users"), ..acquire(n) };
-        let other_agent = Acquire { owner: owner("thief"), ..acquire(n) };
+        let other_agent = acquire(n).with(|rest| AcquireParams { owner: owner("thief"), ..rest });
         for request in [other_name, other_agent] {
             let outcome = scenario.apply(Command::Acquire(request));
             assert_eq!(outcome, Outcome::Refused(CommandError::LeaseIdTaken));
         }
     }
     let owner = Owner { node: NodeId::from_bits(99), ..owner("a1") };
-    let through_other_node = Command::Acquire(Acquire { owner, ..acquire(1) });
+    let through_other_node = Command::Acquire(acquire(1).with(|rest| AcquireParams { owner, ..rest }));
     assert_eq!(scenario.apply(through_other_node), Outcome::Granted { token: token(1) });
 }
 
@@ -409,17 +409,19 @@ fn waiters_leave_the_queue_when_the_tokens_run_out() {
 fn acquire_is_refused_beyond_its_limits() {
     let mut scenario = Scenario::new();
     for ttl_ms in [0, 86_400_001, u64::MAX] {
-        let outcome = scenario.apply(Command::Acquire(Acquire { ttl_ms, ..acquire(1) }));
+        let outcome =
+            scenario.apply(Command::Acquire(acquire(1).with(|rest| AcquireParams { ttl_ms, ..rest })));
         assert_eq!(outcome, Outcome::Refused(CommandError::Ttl { ttl_ms }));
     }
     let metadata = Bytes::from(vec![0; METADATA_BYTES_MAX + 1]);
-    let outcome = scenario.apply(Command::Acquire(Acquire { metadata, ..acquire(1) }));
+    let outcome =
+        scenario.apply(Command::Acquire(acquire(1).with(|rest| AcquireParams { metadata, ..rest })));
     assert_eq!(outcome, Outcome::Refused(CommandError::Metadata { bytes: 4_097 }));
     let metadata = Bytes::from(vec![0; METADATA_BYTES_MAX]);
-    let largest = Acquire { ttl_ms: 86_400_000, metadata, ..acquire(1) };
+    let largest = acquire(1).with(|rest| AcquireParams { ttl_ms: 86_400_000, metadata, ..rest });
     assert_eq!(scenario.apply(Command::Acquire(largest)), Outcome::Granted { token: token(1) });
     assert_eq!(
-        scenario.apply(Command::Acquire(Acquire { ttl_ms: 1, ..acquire(2) })),
+        scenario.apply(Command::Acquire(acquire(2).with(|rest| AcquireParams { ttl_ms: 1, ..rest }))),
         Outcome::Queued { position: 1 }
     );
 }
@@ -495,7 +497,8 @@ fn leases_are_listed_by_prefix() {
 #[test]
 fn lease_id_with_a_lock_delay_is_not_granted_again_after_it_is_forgotten() {
     let mut scenario = Scenario::with_limits(TableLimits { ended_ids: 0, ..TableLimits::default() });
-    let delayed = Command::Acquire(Acquire { lock_delay_ms: 500, seen: 1, ..acquire(1) });
+    let delayed =
+        Command::Acquire(acquire(1).with(|rest| AcquireParams { lock_delay_ms: 500, seen: 1, ..rest }));
     scenario.apply(delayed.clone());
     scenario.expire(&[(1, Some(1))]);
     assert_eq!(scenario.apply(delayed), Outcome::AlreadyEnded { state: FinalState::Expired });
@@ -509,7 +512,7 @@ fn only_acquires_are_refused_beyond_the_memory_budget() {
     let cost = 1_024 + 9;
     let set = |bytes, seen| Command::SetMemoryBudget { bytes, seen };
     assert_eq!(scenario.apply(set(3 * cost, 1)), Outcome::MemoryBudgetSet);
-    let delayed = Command::Acquire(Acquire { lock_delay_ms: 500, ..acquire(1) });
+    let delayed = Command::Acquire(acquire(1).with(|rest| AcquireParams { lock_delay_ms: 500, ..rest }));
     assert_eq!(scenario.apply(delayed), Outcome::Granted { token: token(1) });
     scenario.apply(Command::Acquire(acquire(2)));
     scenario.apply(Command::Acquire(acquire(3)));

@@ -13,11 +13,11 @@ const START: u64 = 20_000 * DAY + 2 * HOUR;
 
 /// An acquire of "orders" by agent `a<n>`, to run a daily job.
 fn run(n: u128) -> Acquire {
-    Acquire { period_ms: DAY, ..acquire(n) }
+    acquire(n).with(|rest| AcquireParams { period_ms: DAY, ..rest })
 }
 
 fn run_again(n: u128) -> Acquire {
-    Acquire { retry_failed: true, ..run(n) }
+    run(n).with(|rest| AcquireParams { retry_failed: true, ..rest })
 }
 
 impl Scenario {
@@ -77,7 +77,7 @@ fn next_run_can_start_after_nine_tenths_of_the_period() {
 #[test]
 fn refusal_has_the_time_for_the_period_that_was_asked_for() {
     let mut scenario = Scenario::new();
-    scenario.acquire_at(START, Acquire { period_ms: HOUR, ..run(1) });
+    scenario.acquire_at(START, run(1).with(|rest| AcquireParams { period_ms: HOUR, ..rest }));
     scenario.end_run_at(START + 1, 1, Some(0));
     let refused = scenario.acquire_at(START + 2 * HOUR, run(2));
     let Outcome::AlreadyRan(ran) = refused else { panic!("{refused:?}") };
@@ -186,7 +186,7 @@ fn with_ticks() -> Scenario {
 }
 
 fn late_run(n: u128, late_ms: u64) -> Acquire {
-    Acquire { late_ms, ..run(n) }
+    run(n).with(|rest| AcquireParams { late_ms, ..rest })
 }
 
 #[test]
@@ -265,7 +265,7 @@ fn late_host_that_waited_for_a_cancelled_run_does_not_repeat_its_tick() {
     scenario.acquire_at(START, run(1));
     scenario.end_run_at(START, 1, Some(0));
     assert_granted(&scenario.acquire_at(START + DAY, run(2)));
-    scenario.acquire_at(START + DAY, Acquire { late_ms: DAY, ..run_again(3) });
+    scenario.acquire_at(START + DAY, run_again(3).with(|rest| AcquireParams { late_ms: DAY, ..rest }));
     scenario.acquire_at(START + DAY, run_again(4));
     scenario.apply_at(START + DAY, Command::Cancel { lease_id: id(2) });
     assert_eq!(scenario.table.state(&id(3)), LeaseIdState::Ended(FinalState::Refused));
@@ -315,7 +315,10 @@ impl Scenario {
 
 /// Attempt `n` of agent `a1`, which names an earlier one.
 fn attempt(n: u128, unused: u128) -> Acquire {
-    Acquire { lease_id: id(n), unused_lease_id: Some(id(unused)), ..run(1) }
+    Acquire {
+        lease_id: id(n),
+        ..run(1).with(|rest| AcquireParams { unused_lease_id: Some(id(unused)), ..rest })
+    }
 }
 
 #[test]
@@ -324,7 +327,11 @@ fn only_the_waiter_that_names_its_unseen_grant_repeats_it_and_only_once() {
     assert!(scenario.last_run().has_failed());
     assert_ran(&scenario.acquire_at(START, Acquire { lease_id: id(2), ..run(1) }), 1);
     assert_ran(&scenario.acquire_at(START, attempt(3, 2)), 1);
-    assert_ran(&scenario.acquire_at(START, Acquire { unused_lease_id: Some(id(1)), ..run(4) }), 1);
+    assert_ran(
+        &scenario
+            .acquire_at(START, run(4).with(|rest| AcquireParams { unused_lease_id: Some(id(1)), ..rest })),
+        1,
+    );
 
     assert_granted(&scenario.acquire_at(START + HOUR, attempt(5, 1)));
     assert!(!scenario.last_run().has_failed());
@@ -369,7 +376,8 @@ fn run_that_was_released_or_has_an_older_format_can_not_be_named() {
 
 #[test]
 fn log_of_an_older_format_gets_neither_new_field() {
-    let request = Command::Acquire(Acquire { needs_durable_voters: true, ..attempt(2, 1) });
+    let request =
+        Command::Acquire(attempt(2, 1).with(|rest| AcquireParams { needs_durable_voters: true, ..rest }));
     let plain = Acquire { lease_id: id(2), ..run(1) };
     assert_eq!(request.clone().for_version(EXACT_RUNS_VERSION - 1), Command::Acquire(plain));
     assert_eq!(request.for_version(EXACT_RUNS_VERSION), Command::Acquire(attempt(2, 1)));

@@ -13,11 +13,14 @@ fn all(n: u128, names: &[&str]) -> Acquire {
 }
 
 fn with_set(n: u128, set: NameSet) -> Acquire {
-    Acquire { name: set.first().clone(), set: set.unless_plain(), program: Some(agent(n)), ..acquire(n) }
+    Acquire {
+        name: set.first().clone(),
+        ..acquire(n).with(|rest| AcquireParams { set: set.unless_plain(), program: Some(agent(n)), ..rest })
+    }
 }
 
 fn of_program(program: u128, acquire: Acquire) -> Acquire {
-    Acquire { program: Some(agent(program)), ..acquire }
+    acquire.with(|rest| AcquireParams { program: Some(agent(program)), ..rest })
 }
 
 impl Scenario {
@@ -83,7 +86,11 @@ fn subtree_excludes_the_names_below_it_in_both_directions() {
 fn waiting_set_holds_nothing_and_is_not_overtaken() {
     let mut scenario = Scenario::with_sets([all(1, &["a"]), all(2, &["a", "b"])]);
     assert_eq!(scenario.table.holder(&name("b")), None);
-    let Outcome::Held(holder) = scenario.ask(Acquire { wait: false, ..all(3, &["b"]) }) else { panic!() };
+    let Outcome::Held(holder) =
+        scenario.ask(all(3, &["b"]).with(|rest| AcquireParams { wait: false, ..rest }))
+    else {
+        panic!()
+    };
     assert_eq!((holder.agent, holder.waiter_ahead, holder.metadata.len()), (agent(1), Some(agent(2)), 0));
     assert_eq!(scenario.ask(all(4, &["b"])), Outcome::Queued { position: 2 });
     scenario.end(1);
@@ -138,8 +145,8 @@ fn any_gets_the_first_free_name_or_the_first_that_becomes_free() {
 
 #[test]
 fn before_format_7_a_set_does_not_take_a_name_from_the_holder_that_returns_for_it() {
-    let delayed = Acquire { lock_delay_ms: 500, ..all(2, &["b"]) };
-    let returned = Acquire { owner: delayed.owner.clone(), ..all(4, &["b"]) };
+    let delayed = all(2, &["b"]).with(|rest| AcquireParams { lock_delay_ms: 500, ..rest });
+    let returned = all(4, &["b"]).with(|rest| AcquireParams { owner: delayed.owner.clone(), ..rest });
     let mut scenario = Scenario::in_version(6, [all(1, &["a"]), delayed, all(3, &["a", "b"]), returned]);
     let targets = vec![(id(1), Some(token(1))), (id(2), Some(token(2)))];
     scenario.apply(Command::Expire { term: 1, targets, causes: vec![] });
@@ -210,7 +217,7 @@ fn request_that_does_not_wait_passes_a_set_that_waits_for_its_program() {
         let mut scenario = Scenario::with_sets([all(1, &["a"]), all(2, &["a", "b"]), all(3, &["b", "c"])]);
         scenario.end(3);
 
-        scenario.ask(Acquire { wait: false, ..of_program(1, all(4, names)) });
+        scenario.ask(of_program(1, all(4, names)).with(|rest| AcquireParams { wait: false, ..rest }));
         assert_eq!(scenario.holding(), [1, 4], "{names:?}");
     }
 }

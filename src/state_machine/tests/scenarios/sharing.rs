@@ -3,7 +3,7 @@
 use super::*;
 
 fn acquire_as(n: u128, mode: Mode) -> Command {
-    Command::Acquire(Acquire { mode, ..acquire(n) })
+    Command::Acquire(acquire(n).with(|rest| AcquireParams { mode, ..rest }))
 }
 
 fn granted(at: u64) -> Outcome {
@@ -22,7 +22,7 @@ fn readers_share_a_name_and_do_not_overtake_a_waiting_writer() {
     assert_eq!(scenario.apply(acquire_as(3, Mode::Exclusive)), queued(1));
     assert_eq!(scenario.apply(acquire_as(4, Mode::Shared)), queued(2));
     assert_eq!(scenario.apply(acquire_as(5, Mode::Shared)), queued(3));
-    let without_waiting = Acquire { mode: Mode::Shared, wait: false, ..acquire(6) };
+    let without_waiting = acquire(6).with(|rest| AcquireParams { mode: Mode::Shared, wait: false, ..rest });
     let Outcome::Held(holder) = scenario.apply(Command::Acquire(without_waiting)) else { panic!() };
     assert_eq!((holder.mode, holder.holders, holder.waiters, holder.token), (Mode::Shared, 2, 3, token(1)));
     scenario.release(1);
@@ -90,7 +90,7 @@ fn shared_lease_is_transferred_only_to_a_compatible_waiter() {
 }
 
 fn acquire_with_lock_delay(n: u128) -> Command {
-    Command::Acquire(Acquire { lock_delay_ms: 500, ..acquire(n) })
+    Command::Acquire(acquire(n).with(|rest| AcquireParams { lock_delay_ms: 500, ..rest }))
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn before_format_7_the_last_holder_gets_the_name_during_a_lock_delay() {
     ));
     assert!(!scenario.holds(2));
     assert_eq!(scenario.acquire(3), queued(2));
-    let without_waiting = Command::Acquire(Acquire { wait: false, ..acquire(4) });
+    let without_waiting = Command::Acquire(acquire(4).with(|rest| AcquireParams { wait: false, ..rest }));
     let lock_delay = scenario.table.lock_delay(&name("orders")).unwrap();
     assert_eq!((&lock_delay.agent, lock_delay.token), (&agent(1), token(1)));
     assert_eq!(lock_delay.delay.as_millis(), 500);
@@ -116,7 +116,8 @@ fn before_format_7_the_last_holder_gets_the_name_during_a_lock_delay() {
     let duplicate = scenario.expire(&[(1, Some(1))]);
     assert_eq!(duplicate, Outcome::Expired { count: 0 }, "it doesn't name the key of the delay");
     // The last holder gets the name, although others wait.
-    let again = Acquire { lease_id: id(11), lock_delay_ms: 500, ..acquire(1) };
+    let again =
+        Acquire { lease_id: id(11), ..acquire(1).with(|rest| AcquireParams { lock_delay_ms: 500, ..rest }) };
     assert_eq!(scenario.apply(Command::Acquire(again)), granted(3), "the key has used up token 2");
     assert!(matches!(&scenario.events[..], [Event::LockDelayEnded { .. }, Event::Granted { .. }]));
     assert_eq!(scenario.expire(&[(1, Some(2))]), Outcome::Expired { count: 0 }, "the delay is over");
@@ -167,7 +168,8 @@ fn before_format_7_a_last_holder_that_waits_already_gets_the_name_without_a_lock
     let mut scenario = Scenario::new();
     scenario.apply(acquire_with_lock_delay(1));
     scenario.acquire(2);
-    let again = Acquire { lease_id: id(11), lock_delay_ms: 500, ..acquire(1) };
+    let again =
+        Acquire { lease_id: id(11), ..acquire(1).with(|rest| AcquireParams { lock_delay_ms: 500, ..rest }) };
     assert_eq!(scenario.apply(Command::Acquire(again)), queued(2));
     scenario.expire(&[(1, Some(1))]);
     assert!(scenario.holds(11) && !scenario.holds(2));
@@ -216,7 +218,7 @@ fn lock_delay_after_a_revocation_applies_to_the_last_holder_too() {
 #[test]
 fn only_exclusive_leases_can_have_a_lock_delay() {
     let mut scenario = Scenario::new();
-    let acquire = Acquire { mode: Mode::Shared, lock_delay_ms: 1, ..acquire(1) };
+    let acquire = acquire(1).with(|rest| AcquireParams { mode: Mode::Shared, lock_delay_ms: 1, ..rest });
     let error = CommandError::LockDelay { lock_delay_ms: 1, mode: Mode::Shared };
     assert_eq!(scenario.apply(Command::Acquire(acquire)), Outcome::Refused(error));
 }

@@ -22,11 +22,15 @@ pub(super) fn job(n: u128, start_unix_ms: u64, length_ms: u64) -> Acquire {
 
 fn in_slot(n: u128, slot: Slot) -> Acquire {
     let request = SlotRequest { slot, needs_earlier_run: false };
-    Acquire { period_ms: slot.period_ms(), slot: Some(Box::new(request)), ..acquire(n) }
+    acquire(n).with(|rest| AcquireParams {
+        period_ms: slot.period_ms(),
+        slot: Some(Box::new(request)),
+        ..rest
+    })
 }
 
 fn tick(n: u128) -> Acquire {
-    Acquire { period_ms: DAY, ..acquire(n) }
+    acquire(n).with(|rest| AcquireParams { period_ms: DAY, ..rest })
 }
 
 impl Scenario {
@@ -105,10 +109,15 @@ fn new_or_recovered_cluster_skips_the_slot_under_way_unless_it_has_no_predecesso
     scenario.table = scenario.table.recovered(100, token(1 << 20), at);
     scenario.index = 100;
     assert_eq!(
-        scenario.acquire_at(at, Acquire { seen: 100, ..job(3, START + 2 * HOUR, HOUR) }),
+        scenario
+            .acquire_at(at, job(3, START + 2 * HOUR, HOUR).with(|rest| AcquireParams { seen: 100, ..rest })),
         before_cluster(at)
     );
-    scenario.run_at(at + HOUR, Acquire { seen: 100, ..job(4, START + 3 * HOUR, HOUR) }, 0);
+    scenario.run_at(
+        at + HOUR,
+        job(4, START + 3 * HOUR, HOUR).with(|rest| AcquireParams { seen: 100, ..rest }),
+        0,
+    );
 
     Scenario::formed_at(START + 1, true, TableLimits::default()).run_at(START + 2, job(1, START, HOUR), 0);
 }
@@ -129,7 +138,7 @@ fn waiter_in_a_recovered_copy_gets_no_slot_that_the_lost_majority_may_have_run()
 #[test]
 fn waiter_behind_a_slot_in_a_recovered_copy_gets_its_lease_from_a_log_entry() {
     let mut scenario = Scenario::for_jobs();
-    let reader = |n| Acquire { mode: Mode::Shared, ..acquire(n) };
+    let reader = |n| acquire(n).with(|rest| AcquireParams { mode: Mode::Shared, ..rest });
     for request in [reader(1), job(2, START, HOUR), reader(3)] {
         scenario.acquire_at(START, request);
     }
@@ -146,7 +155,7 @@ fn waiter_behind_a_slot_in_a_recovered_copy_gets_its_lease_from_a_log_entry() {
 #[test]
 fn only_the_failed_run_of_the_same_slot_can_be_repeated() {
     let mut scenario = Scenario::for_jobs();
-    let retry = |n, start| Acquire { retry_failed: true, ..job(n, start, HOUR) };
+    let retry = |n, start| job(n, start, HOUR).with(|rest| AcquireParams { retry_failed: true, ..rest });
     scenario.run_at(START + HOUR, job(1, START + HOUR, HOUR), 3);
     assert_ran(&scenario.acquire_at(START + HOUR, job(2, START + HOUR, HOUR)), 1);
     assert_ran(&scenario.acquire_at(START + HOUR, retry(3, START)), 1);
@@ -160,7 +169,10 @@ fn run_of_another_schedule_is_no_run_of_this_slot() {
     scenario.run_at(START, job(1, START, HOUR), 0);
     assert_hidden(&scenario.acquire_at(START, job(2, START, DAY)));
     scenario.run_at(START + HOUR, job(3, START + HOUR, HOUR), 3);
-    assert_hidden(&scenario.acquire_at(START + HOUR, Acquire { retry_failed: true, ..job(4, START, DAY) }));
+    assert_hidden(&scenario.acquire_at(
+        START + HOUR,
+        job(4, START, DAY).with(|rest| AcquireParams { retry_failed: true, ..rest }),
+    ));
 
     // Another spelling of the schedule has the same slots.
     let slot = Slot { start_unix_ms: START + HOUR, end_unix_ms: START + 2 * HOUR, schedule: 7 };
@@ -179,11 +191,11 @@ fn build_with_other_data_of_the_zone_repeats_no_slot() {
 fn run_is_that_of_its_slot_also_with_other_data_of_the_zone_but_never_that_of_a_neighbour() {
     let mut scenario = Scenario::for_jobs();
     scenario.run_at(START, job(1, START, DAY), 0);
-    let is_for = |start| scenario.last_run().is_for(&job(2, start, DAY).slot.unwrap().slot);
+    let is_for = |start| scenario.last_run().is_for(&job(2, start, DAY).slot.as_ref().unwrap().slot);
 
     assert_eq!([START - HOUR, START, START + HOUR].map(is_for), [true; 3]);
     assert_eq!([START - DAY, START - DAY + HOUR, START + DAY - HOUR].map(is_for), [false; 3]);
-    assert!(!scenario.last_run().is_for(&job(2, START, DAY + 1).slot.unwrap().slot));
+    assert!(!scenario.last_run().is_for(&job(2, START, DAY + 1).slot.as_ref().unwrap().slot));
 }
 
 #[test]
@@ -191,7 +203,7 @@ fn loop_catches_up_only_with_a_job_that_has_run_before() {
     let mut scenario = Scenario::for_jobs();
     let late = |n, start| {
         let mut acquire = job(n, start, HOUR);
-        acquire.slot.as_mut().unwrap().needs_earlier_run = true;
+        acquire.params_mut().slot.as_mut().unwrap().needs_earlier_run = true;
         acquire
     };
     assert_eq!(
@@ -271,7 +283,7 @@ proptest! {
                 _ => {
                     let (start, length) = (START + choice * HOUR, if kind == 3 { 2 * HOUR } else { HOUR });
                     slots.push((id(n + 1), start));
-                    scenario.acquire_at(at, Acquire { retry_failed: kind == 4, ..job(n + 1, start, length) });
+                    scenario.acquire_at(at, job(n + 1, start, length).with(|rest| AcquireParams { retry_failed: kind == 4, ..rest }));
                 }
             }
         }

@@ -155,7 +155,8 @@ fn sweep_follows_a_chain_of_thousands_of_programs() {
 fn wrong_grant_overlaps_no_lease_and_no_lock_delay_and_keeps_a_plain_queue_in_order() {
     let mut crowd = Crowd::new(SWEEP_VERSION);
     crowd.ask(1, "a/1");
-    let delayed = Acquire { lock_delay_ms: 500, ..Acquire::parse("delayed", crowd.0.applied, 1) };
+    let delayed = Acquire::parse("delayed", crowd.0.applied, 1)
+        .with(|rest| AcquireParams { lock_delay_ms: 500, ..rest });
     crowd.apply(Command::Acquire(delayed.clone()));
     let targets = vec![(delayed.lease_id, crowd.0.last_token())];
     crowd.apply(Command::Expire { term: 1, targets, causes: vec![] });

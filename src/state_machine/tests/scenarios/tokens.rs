@@ -19,7 +19,7 @@ fn tokens_grow_as_doubles_from_format_7_on() {
     assert_eq!(steps, [1, 2, 512, 768]);
 
     // A lock delay takes a token, too.
-    scenario.apply(Command::Acquire(Acquire { lock_delay_ms: 1_000, ..acquire(5) }));
+    scenario.apply(Command::Acquire(acquire(5).with(|rest| AcquireParams { lock_delay_ms: 1_000, ..rest })));
     let targets = vec![(id(5), scenario.table.last_token())];
     scenario.apply(Command::Expire { term: 1, targets, causes: vec![] });
     assert_eq!(scenario.table.last_token(), Some(first.after_grants(5)));

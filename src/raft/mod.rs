@@ -24,9 +24,8 @@ mod routine_checks;
 #[cfg(feature = "chaos")]
 mod runtime_adapter;
 #[cfg(not(feature = "chaos"))]
-mod runtime_adapter {
-    pub(crate) use openraft_rt_tokio::TokioRuntime as Runtime;
-}
+#[path = "tokio_adapter.rs"]
+mod runtime_adapter;
 mod settings;
 mod shared_elections;
 #[cfg(feature = "chaos")]
@@ -38,6 +37,7 @@ mod tests;
 mod timer;
 mod types;
 mod waiting_proposals;
+mod watch_adapter;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

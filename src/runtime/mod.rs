@@ -75,7 +75,6 @@ mod tokio_runtime;
 pub(crate) mod tokio_trap;
 #[cfg(feature = "tls")]
 mod turns;
-#[cfg(feature = "chaos")]
 pub(crate) mod watch;
 
 pub use self::race::race;
@@ -96,12 +95,9 @@ pub(crate) use self::turns::{in_turns, in_turns_or_beside};
 #[cfg(feature = "chaos")]
 pub(crate) use self::{dispatch::*, guarded_work::guarded};
 #[cfg(not(feature = "chaos"))]
-pub(crate) use {
-    self::{
-        host::{enter_lasting, run_lasting, run_start},
-        tokio_runtime::*,
-    },
-    tokio::sync::watch,
+pub(crate) use self::{
+    host::{enter_lasting, run_lasting, run_start},
+    tokio_runtime::*,
 };
 
 /// A future that is compiled here, and not again in every crate that awaits it.

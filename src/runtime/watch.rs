@@ -1,8 +1,9 @@
-//! A replacement for `tokio::sync::watch` in builds with the feature `chaos`. It has the functions that this
-//! library uses, and wakes the receivers in the order in which they started to wait.
+//! A replacement for `tokio::sync::watch`. It has the functions that this library uses, and wakes the receivers in the order in
+//! which they started to wait.
 //!
 //! tokio distributes the receivers at random over eight lists. So their tasks would run in a different order
-//! in each process, and a simulation could not be replayed.
+//! in each process, and a simulation could not be replayed. It also wakes all eight lists at each change, and each commit
+//! changes several channels.
 //!
 //! # Why no change is missed
 //!
@@ -11,9 +12,9 @@
 //! on the list before the change wakes it.
 
 use std::{
-    collections::VecDeque,
     fmt,
     future::poll_fn,
+    mem,
     ops::Deref,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard,
@@ -30,11 +31,45 @@ struct Shared<T> {
     wait_list: Mutex<WaitList>,
 }
 
+/// A hundred thousand leases may wait on one channel, so no call but a wake-up goes through the whole list each time.
 #[derive(Default)]
 struct WaitList {
-    /// Each receiver that waits, with its number.
-    wakers: VecDeque<(u64, Waker)>,
-    next_number: u64,
+    /// Each receiver that waits, by its number. One that has left leaves a hole.
+    wakers: Vec<(u64, Option<Waker>)>,
+    holes: usize,
+    last_number: u64,
+}
+
+impl WaitList {
+    /// Returns the number of the receiver.
+    fn push(&mut self, waker: Waker) -> u64 {
+        self.last_number += 1;
+        self.wakers.push((self.last_number, Some(waker)));
+        self.last_number
+    }
+
+    /// `None` if the receiver was woken since.
+    fn find(&mut self, number: u64) -> Option<&mut Option<Waker>> {
+        let at = self.wakers.binary_search_by_key(&number, |(own, _)| *own).ok()?;
+        Some(&mut self.wakers[at].1)
+    }
+
+    fn remove(&mut self, number: u64) -> Option<Waker> {
+        let waker = self.find(number)?.take();
+        self.holes += 1;
+
+        // Otherwise the list of a channel that never changes would grow for ever.
+        if 2 * self.holes > self.wakers.len() {
+            self.wakers.retain(|(_, waker)| waker.is_some());
+            self.holes = 0;
+        }
+        waker
+    }
+
+    fn take_all(&mut self) -> impl Iterator<Item = Waker> + use<> {
+        self.holes = 0;
+        mem::take(&mut self.wakers).into_iter().filter_map(|(_, waker)| waker)
+    }
 }
 
 impl<T> Shared<T> {
@@ -51,10 +86,8 @@ impl<T> Shared<T> {
     }
 
     fn wake_all(&self) {
-        let wakers = std::mem::take(&mut self.wait_list().wakers);
-        for (_, waker) in wakers {
-            waker.wake();
-        }
+        let wakers = self.wait_list().take_all();
+        wakers.for_each(Waker::wake);
     }
 }
 
@@ -115,7 +148,7 @@ impl<T> Sender<T> {
     /// Replaces the value.
     pub(crate) fn send_replace(&self, value: T) -> T {
         let mut old = value;
-        self.send_modify(|present| std::mem::swap(present, &mut old));
+        self.send_modify(|present| mem::swap(present, &mut old));
         old
     }
 
@@ -259,16 +292,12 @@ impl<T> WaitListEntry<'_, T> {
         if self.shared.senders.load(Ordering::SeqCst) == 0 {
             return Poll::Ready(Err(RecvError));
         }
-        let number = self.number;
-        let WaitList { wakers, next_number } = &mut *wait_list;
-        match wakers.iter_mut().find(|(own, _)| Some(*own) == number) {
-            Some((_, waker)) => waker.clone_from(cx.waker()),
-            None => {
-                self.number = Some(*next_number);
-                wakers.push_back((*next_number, cx.waker().clone()));
-                *next_number += 1;
-            }
+
+        match self.number.and_then(|number| wait_list.find(number)?.as_mut()) {
+            Some(waker) => waker.clone_from(cx.waker()),
+            None => self.number = Some(wait_list.push(cx.waker().clone())),
         }
+        #[cfg(feature = "chaos")]
         super::simulation::count_own_wait();
         Poll::Pending
     }
@@ -277,7 +306,8 @@ impl<T> WaitListEntry<'_, T> {
 impl<T> Drop for WaitListEntry<'_, T> {
     fn drop(&mut self) {
         if let Some(number) = self.number {
-            self.shared.wait_list().wakers.retain(|(own, _)| *own != number);
+            // The waker is dropped after the lock, because that runs code of the program.
+            let _waker = self.shared.wait_list().remove(number);
         }
     }
 }

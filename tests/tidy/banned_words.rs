@@ -115,7 +115,7 @@ fn banned_words_occur_only_in_exceptions() {
 
 /// tokio's `watch` wakes its receivers in random order, so a simulation could not be replayed.
 #[test]
-fn only_the_runtime_uses_tokios_watch() {
+fn library_does_not_use_tokios_watch() {
     let mut faults = Vec::new();
     let mut count = 0;
     for source in read_source_files().iter().filter(|source| source.path.starts_with("src/")) {
@@ -128,7 +128,7 @@ fn only_the_runtime_uses_tokios_watch() {
             let group = if rest.starts_with('{') { bracket_group(rest) } else { "" };
             for path in use_paths(&format!("{path}{group}")) {
                 count += 1;
-                if path.iter().take(3).eq(["tokio", "sync", "watch"]) && source.path != "src/runtime/mod.rs" {
+                if path.iter().take(3).eq(["tokio", "sync", "watch"]) {
                     faults.push(format!("{}:{}", source.path, line_number(code, at)));
                 }
             }

@@ -114,3 +114,36 @@ fn receiver_on_another_thread_misses_no_change() {
         assert!(!missed.load(Ordering::SeqCst));
     }
 }
+
+#[test]
+fn receivers_that_give_up_leave_nothing_in_the_list() {
+    let (sender, mut receiver) = channel(0);
+    let mut patient = sender.subscribe();
+    let mut patient = patient.changed().boxed();
+    assert!((&mut patient).now_or_never().is_none());
+
+    for _ in 0..1_000 {
+        assert!(receiver.changed().now_or_never().is_none());
+    }
+    assert!(sender.shared.wait_list().wakers.len() <= 2);
+}
+
+#[test]
+fn one_change_wakes_a_hundred_thousand_receivers_on_several_threads() {
+    const RECEIVERS: usize = 100_000;
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(4).build().unwrap();
+    let (sender, receiver) = channel(false);
+    let wait =
+        |mut receiver: Receiver<bool>| async move { receiver.wait_for(|is_set| *is_set).await.is_ok() };
+    let tasks = Vec::from_iter((0..RECEIVERS).map(|_| runtime.spawn(wait(receiver.clone()))));
+    while sender.shared.wait_list().wakers.len() < RECEIVERS {
+        std::thread::yield_now();
+    }
+
+    // A third of them leave while the change comes.
+    tasks.iter().step_by(3).for_each(|task| task.abort());
+    sender.send_replace(true);
+    for (number, task) in tasks.into_iter().enumerate() {
+        assert!(runtime.block_on(task).unwrap_or(number % 3 == 0));
+    }
+}

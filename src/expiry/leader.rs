@@ -74,7 +74,7 @@ use crate::{
     runtime::injected_bug::injected,
     state_machine::ExpiryCause,
     types::{
-        Drift, LeaseId, Moment, Token,
+        Drift, LeaseId, Moment, Token, ceil_ms,
         generational_map::GenerationalMap,
         limits::{EXPIRE_RETRY_PAUSE, STALL_TICK, STALL_TOLERANCE, TTL_MAX},
     },
@@ -492,7 +492,7 @@ fn moment(at: u64, offset: u64) -> Moment {
 }
 
 fn whole_ms(span: Duration) -> u32 {
-    u32::try_from(span.as_nanos().div_ceil(1_000_000)).unwrap_or(u32::MAX)
+    u32::try_from(ceil_ms(span)).unwrap_or(u32::MAX)
 }
 
 fn nanos(span: Duration) -> u64 {

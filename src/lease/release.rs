@@ -118,9 +118,9 @@ impl Lease {
             if let Some(release) = self.begin_release(Trigger::Call, exit_code) {
                 self.wait_for_release(release).await?;
             }
-            Ok(match self.check() {
-                Err(lost) if lost.reason != LossReason::Released => Released::WasLost(lost),
-                _ => Released::Released,
+            Ok(match self.state.peek_end() {
+                None | Some(LossReason::Released) => Released::Released,
+                Some(reason) => Released::WasLost(self.loss(reason)),
             })
         })
     }

@@ -139,7 +139,7 @@ impl LeaseState {
         self.check_expiry(Moment::from_nanos(latest), Moment::from_nanos(now))
     }
 
-    /// Why the lease has ended, if it has. Only for the log: unlike [`check`](Self::check), it changes nothing.
+    /// Why the lease has ended, if it has. Not for the decision to work: unlike [`check`](Self::check), it changes nothing.
     pub(crate) fn peek_end(&self) -> Option<LossReason> {
         let inner = self.lock();
         match inner.expiry.end_reason() {

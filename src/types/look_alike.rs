@@ -29,7 +29,7 @@ const LOGGED_NAMES_MAX: usize = 16;
 /// A warning for people if this name looks like another one. It names the cause and the remedy.
 #[must_use]
 pub fn warning(name: &str) -> Option<String> {
-    if name.bytes().all(|byte| byte.is_ascii_graphic()) {
+    if super::name::is_ascii_graphic(name) {
         return None;
     }
     let cause = match characters(name).find_map(|(c, hidden)| Some((hidden?, u32::from(c)))) {

@@ -59,12 +59,21 @@ impl Diagnose for NameError {
     }
 }
 
+/// Whether the text is ASCII without spaces and control characters, as most names are.
+pub(super) fn is_ascii_graphic(text: &str) -> bool {
+    // Unlike `all`, this lets the compiler test many bytes at once.
+    text.bytes().fold(true, |all, byte| all & byte.is_ascii_graphic())
+}
+
 pub(super) fn validate(what: &'static str, text: &str, max: usize) -> Result<(), NameError> {
     if text.is_empty() {
         return Err(NameError::Empty { what, max });
     }
     if text.len() > max {
         return Err(NameError::TooLong { what, bytes: text.len(), max });
+    }
+    if is_ascii_graphic(text) {
+        return Ok(());
     }
     match text.char_indices().find(|(_, c)| c.is_control()) {
         Some((at, _)) => Err(NameError::Control { what, text: text.to_owned(), at }),

@@ -49,7 +49,7 @@ pub(crate) fn floor_ms(span: Duration) -> u64 {
 
 /// Whole milliseconds, rounded up.
 pub(crate) fn ceil_ms(span: Duration) -> u64 {
-    u64::try_from(span.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
+    span.as_secs().saturating_mul(1_000).saturating_add(span.subsec_nanos().div_ceil(1_000_000).into())
 }
 
 /// Rounds up to whole milliseconds, for texts.
@@ -152,15 +152,28 @@ impl From<Drift> for u32 {
 
 /// `span × parts / 1,000,000` in whole nanoseconds, so that every platform rounds in the same way.
 fn scale(span: Duration, parts: u32, up: bool) -> Duration {
-    let product = span.as_nanos() * u128::from(parts);
-    let million = u128::from(MILLION);
-    let nanos = if up { product.div_ceil(million) } else { product / million };
-    Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
+    // A second has a whole number of parts. So only the rest needs a division, and that fits into 64 bits.
+    let of_seconds = span.as_secs().saturating_mul(1_000 * u64::from(parts));
+    let (rest, million) = (u64::from(span.subsec_nanos()) * u64::from(parts), u64::from(MILLION));
+    Duration::from_nanos(of_seconds.saturating_add(if up { rest.div_ceil(million) } else { rest / million }))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    proptest::proptest! {
+        #[test]
+        fn spans_are_scaled_and_rounded_exactly(secs: u64, shift in 0..64, nanos in 0..1_000_000_000_u32, parts in 0..2 * MILLION) {
+            let span = Duration::new(secs >> shift, nanos);
+            let product = span.as_nanos() * u128::from(parts);
+            let capped = |exact: u128| u64::try_from(exact).unwrap_or(u64::MAX);
+
+            assert_eq!(scale(span, parts, false), Duration::from_nanos(capped(product / 1_000_000)));
+            assert_eq!(scale(span, parts, true), Duration::from_nanos(capped(product.div_ceil(1_000_000))));
+            assert_eq!(ceil_ms(span), capped(span.as_nanos().div_ceil(1_000_000)));
+        }
+    }
 
     /// This is why a name never has two holders.
     #[test]

@@ -27,7 +27,8 @@ use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
 use crate::harness::{
-    NO_EARLIER_CLUSTER, Process, TIMEOUT, command, free_addresses, json_lines, leasehold, wait_for,
+    NO_EARLIER_CLUSTER, Process, TIMEOUT, command, free_addresses, json_lines, leasehold, program_path,
+    wait_for,
 };
 
 const TOKEN: &str = "0123456789abcdef0123456789abcdef";
@@ -35,7 +36,7 @@ const TOKEN: &str = "0123456789abcdef0123456789abcdef";
 /// The program, started by a shell after these commands.
 fn leasehold_after(commands: &str) -> Command {
     let mut shell = command("bash");
-    shell.args(["-c", &format!("{commands} && exec \"$0\" \"$@\""), env!("CARGO_BIN_EXE_leasehold")]);
+    shell.args(["-c", &format!("{commands} && exec \"$0\" \"$@\""), program_path()]);
     shell
 }
 

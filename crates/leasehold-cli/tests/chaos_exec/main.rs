@@ -26,7 +26,7 @@ use std::{
 
 use rustix::process::Signal;
 
-use crate::harness::{Process, command, has_tool, leasehold, report_skipped, wait_for};
+use crate::harness::{Process, command, has_tool, leasehold, program_path, report_skipped, wait_for};
 
 /// The exit code on a system that can't create hosts.
 const NO_HOSTS: i32 = 69;
@@ -41,7 +41,7 @@ fn wait_for_turn() -> MutexGuard<'static, ()> {
 
 fn start(dir: &Path, flags: &[&str], script: &str) -> Process {
     let mut command = leasehold(&["chaos", "exec", "--out", "timeline.html"]);
-    command.args(flags).args(["--", "sh", "-c", script, env!("CARGO_BIN_EXE_leasehold")]);
+    command.args(flags).args(["--", "sh", "-c", script, program_path()]);
     command.env("LEASEHOLD_TTL", "3s").env("LEASEHOLD_TTL_MAX", "3s").env("TMPDIR", dir);
     // A setting for another cluster must not reach the replicas.
     Process::spawn(command.env("LEASEHOLD_TICKET_FILE", "missing").current_dir(dir))

@@ -6,7 +6,8 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::harness::{
-    Cluster, NO_EARLIER_CLUSTER, Output, Process, free_addresses, json_lines, leasehold, wait_for,
+    Cluster, NO_EARLIER_CLUSTER, Output, Process, free_addresses, json_lines, leasehold, program_path,
+    wait_for,
 };
 
 fn output(args: &[&str]) -> Output {
@@ -83,7 +84,7 @@ fn each_certificate_allows_what_its_role_says() {
     let flags = tls_flags(&cluster.path("certs"), "monitor");
     let revoke = ["revoke", "orders", "--reason", "x", "--connect", &cluster.addresses()[0]];
     let revoke = revoke.into_iter().chain(flags.iter().map(String::as_str));
-    let while_held = ["run", "orders", "--", env!("CARGO_BIN_EXE_leasehold")].into_iter().chain(revoke);
+    let while_held = ["run", "orders", "--", program_path()].into_iter().chain(revoke);
     let revoke = cluster.output_as("worker", &while_held.collect::<Vec<_>>());
     assert!(revoke.code == 1 && revoke.stderr.contains("\"orders\" was not revoked"), "{revoke:?}");
 

@@ -5,7 +5,7 @@ use std::{fs, path::PathBuf};
 use tempfile::TempDir;
 
 use crate::{
-    harness::{LONG_TTL, Process, free_addresses, leasehold, wait_for},
+    harness::{LONG_TTL, Process, free_addresses, leasehold, program_path, wait_for},
     single_agent::SingleAgent,
 };
 
@@ -66,7 +66,7 @@ fn a_file_sets_flags_for_all_commands_or_for_one() {
     ));
     let output =
         |args: &[&str]| Process::spawn(leasehold(args).env("LEASEHOLD_CONFIG", config.path())).wait();
-    let program = env!("CARGO_BIN_EXE_leasehold");
+    let program = program_path();
     let run = output(&["run", "x", "--", program, "holder", "x"]);
     assert_eq!(run.code, 0, "{run:?}");
     let holder: serde_json::Value = serde_json::from_str(run.stdout.trim()).unwrap();
@@ -95,7 +95,7 @@ fn a_file_describes_an_agent() {
         Process::spawn(&mut leasehold(&["agent", "--config", &config.arg(), "--name", "from-the-line"]));
     let ready = wait_for("the agent", || Some(agent.stdout()).filter(|stdout| stdout.ends_with('\n')));
     assert!(ready.contains("agent=from-the-line ") && ready.contains(&address), "{ready}");
-    let program = env!("CARGO_BIN_EXE_leasehold");
+    let program = program_path();
     let two_leases =
         ["run", "x", "--connect", &address, "--", program, "run", "y", "--connect", &address, "--", "true"];
     let output = Process::spawn(&mut leasehold(&two_leases)).wait();

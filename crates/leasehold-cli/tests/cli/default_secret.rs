@@ -13,7 +13,8 @@ use rustix::process::geteuid;
 
 use crate::{
     harness::{
-        NO_EARLIER_CLUSTER, Output, Process, command, free_addresses, leasehold, report_skipped, wait_for,
+        NO_EARLIER_CLUSTER, Output, Process, command, free_addresses, leasehold, program_path,
+        report_skipped, wait_for,
     },
     replicas::first_line,
 };
@@ -82,7 +83,7 @@ fn user_without_a_home_is_asked_for_a_secret() {
     }
     let dir = tempfile::tempdir().unwrap();
     fs::set_permissions(dir.path(), Permissions::from_mode(0o755)).unwrap();
-    let (built, program) = (env!("CARGO_BIN_EXE_leasehold"), dir.path().join("leasehold"));
+    let (built, program) = (program_path(), dir.path().join("leasehold"));
     fs::hard_link(built, &program).or_else(|_| fs::copy(built, &program).map(drop)).unwrap();
 
     let [address] = free_addresses();

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::harness::{
     Cluster, LONG_TTL, NO_EARLIER_CLUSTER, Output, Process, command, free_addresses, leasehold, pause,
-    report_skipped, wait_for,
+    program_path, report_skipped, wait_for,
 };
 
 fn output(args: &[&str]) -> Output {
@@ -104,10 +104,7 @@ fn agent_starts_after_root_has_worked_on_its_directory() {
     let parent = tempfile::tempdir().unwrap();
     let as_root = |line: &str| shell(parent.path(), &format!("umask 077 && {line}"));
     let program = parent.path().join("leasehold");
-    as_root(&format!(
-        "install {:?} . && chmod 755 . && install -d -o {USER} a",
-        env!("CARGO_BIN_EXE_leasehold")
-    ));
+    as_root(&format!("install {:?} . && chmod 755 . && install -d -o {USER} a", program_path()));
 
     let [address] = free_addresses();
     let start_and_stop = || {

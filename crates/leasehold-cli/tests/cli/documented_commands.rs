@@ -15,7 +15,7 @@ use std::{
 
 use rustix::process::{Pid, Signal, kill_process_group};
 
-use crate::harness::{Output, Process, command, free_addresses, has_tool};
+use crate::harness::{Output, Process, command, free_addresses, has_tool, program_path};
 
 const MARK: &str = "<!-- run by";
 const OUTPUT_MARK: &str = "<!-- output -->";
@@ -100,7 +100,7 @@ impl Drop for ProcessGroup {
 /// Runs a script that must succeed, and ends its background jobs.
 fn paste(script: &str) -> Output {
     let dir = tempfile::tempdir().unwrap();
-    let programs = Path::new(env!("CARGO_BIN_EXE_leasehold")).parent().unwrap();
+    let programs = Path::new(program_path()).parent().unwrap();
     let mut bash = command("bash");
     bash.args(["-ec", script]).current_dir(dir.path()).process_group(0);
     bash.env("PATH", format!("{}:{}", programs.display(), std::env::var("PATH").unwrap()));

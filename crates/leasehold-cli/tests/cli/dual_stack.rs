@@ -10,7 +10,9 @@ use std::{
 use tempfile::TempDir;
 
 use crate::{
-    harness::{Output, Process, command, free_addresses, json_lines, pause, report_skipped, wait_for},
+    harness::{
+        Output, Process, command, free_addresses, json_lines, pause, program_path, report_skipped, wait_for,
+    },
     moved_names::{unshare_args, with_hosts},
     replicas::{Replicas, new_secret, ready},
 };
@@ -149,7 +151,7 @@ fn in_own_network(script: &str, dir: &TempDir) -> Option<Output> {
     let unshare = |script: &str| {
         let mut unshare = command("unshare");
         unshare.args(["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "bash", "-ec"]);
-        unshare.args([&format!("ip link set lo up\n{script}"), env!("CARGO_BIN_EXE_leasehold")]);
+        unshare.args([&format!("ip link set lo up\n{script}"), program_path()]);
         Process::spawn(unshare.current_dir(dir).env("LEASEHOLD_SECRET", new_secret())).wait()
     };
     if unshare("test -e /proc/sys/net/ipv6").code != 0 {

@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::{
     harness::{
         Cluster, LONG_TTL, NO_EARLIER_CLUSTER, Process, command, free_addresses, json_lines, leasehold,
-        report_skipped, wait_for,
+        program_path, report_skipped, wait_for,
     },
     moved_names::{unshare_args, with_hosts},
     replicas::{
@@ -110,7 +110,7 @@ fn replica_stops_as_the_first_process_of_a_container() {
     let [address] = free_addresses();
     for (expect, log) in [("3", "waiting"), ("1", "ready ")] {
         let mut unshare = command("unshare");
-        unshare.args(flags).args(["--fork", "--kill-child", env!("CARGO_BIN_EXE_leasehold"), "agent"]);
+        unshare.args(flags).args(["--fork", "--kill-child", program_path(), "agent"]);
         let parent =
             Process::spawn(unshare.args(["--discover", &address, "--expect", expect, "--ttl-max", "2s"]));
         wait_for(log, || (parent.stderr() + &parent.stdout()).contains(log).then_some(()));

@@ -6,7 +6,9 @@ use std::fs;
 use rustix::process::Signal;
 
 use crate::{
-    harness::{Process, command, free_addresses, json_lines, leasehold, report_skipped, wait_for},
+    harness::{
+        Process, command, free_addresses, json_lines, leasehold, program_path, report_skipped, wait_for,
+    },
     replicas::{Replicas, first_line, new_secret, output, printed, ready, stop},
 };
 
@@ -107,8 +109,7 @@ fn agent_that_is_listed_on_loopback_takes_its_address_in_the_network_of_the_othe
         );
     }
     let mut agent = in_network(r#"exec "$0" agent --discover 127.0.1.1:7100,10.9.0.2:7100"#);
-    let agent =
-        Process::spawn(agent.arg(env!("CARGO_BIN_EXE_leasehold")).env("LEASEHOLD_SECRET", new_secret()));
+    let agent = Process::spawn(agent.arg(program_path()).env("LEASEHOLD_SECRET", new_secret()));
     let log =
         wait_for("its address", || Some(agent.stderr()).filter(|log| log.contains("has found the address")));
     assert!(log.contains("10.9.0.1:7100") && !log.contains("127.0.1.1"), "{log}");

@@ -10,7 +10,7 @@ use std::{
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     sync::{
-        Once,
+        LazyLock, Once,
         atomic::{AtomicU8, Ordering},
     },
     time::{Duration, Instant},
@@ -33,10 +33,15 @@ pub(crate) const SHORT_TTL: &str = "4s";
 /// For the agents of a new cluster: it needn't wait for the leases of an earlier one, so tests are faster.
 pub(crate) const NO_EARLIER_CLUSTER: [&str; 1] = ["--danger-holders-gone"];
 
-/// The program under test. `.ci/run` names the program as it ships in `LEASEHOLD_PROGRAM`, for the tests in `released`.
+/// The path of the program under test. `.ci/run` names the program as it ships in `LEASEHOLD_PROGRAM`.
+pub(crate) fn program_path() -> &'static str {
+    static NAMED: LazyLock<Option<String>> = LazyLock::new(|| std::env::var("LEASEHOLD_PROGRAM").ok());
+    NAMED.as_deref().unwrap_or(env!("CARGO_BIN_EXE_leasehold"))
+}
+
+/// The program under test.
 pub(crate) fn leasehold<S: AsRef<OsStr>>(args: &[S]) -> Command {
-    let program = std::env::var_os("LEASEHOLD_PROGRAM");
-    let mut command = command(program.unwrap_or_else(|| env!("CARGO_BIN_EXE_leasehold").into()));
+    let mut command = command(program_path());
     command.args(args);
     command
 }
@@ -355,7 +360,7 @@ impl Cluster {
             Some(kib) => {
                 let mut shell = command("sh");
                 shell.args(["-c", &format!("ulimit -d {kib} && exec \"$0\" \"$@\"")]);
-                shell.arg(env!("CARGO_BIN_EXE_leasehold"));
+                shell.arg(program_path());
                 shell
             }
         };

@@ -9,7 +9,9 @@ use std::{
 use tempfile::TempDir;
 
 use crate::{
-    harness::{NO_EARLIER_CLUSTER, Output, Process, command, free_addresses, leasehold, wait_for},
+    harness::{
+        NO_EARLIER_CLUSTER, Output, Process, command, free_addresses, leasehold, program_path, wait_for,
+    },
     single_agent::SingleAgent,
 };
 
@@ -89,7 +91,7 @@ fn settings_are_the_same_in_every_encoding() {
         saved_forms(&format!("connect = \"{}, \"\n[run]\nas = \"größer\"\npermits = 0x3\n", agent.address))
     {
         folder.write("c.toml", content);
-        let holder = [env!("CARGO_BIN_EXE_leasehold"), "holder", "x", "--config", "c.toml"];
+        let holder = [program_path(), "holder", "x", "--config", "c.toml"];
         let run = folder.output(&[&["run", "x", "--config", "c.toml", "--"], &holder[..]].concat());
         assert!(run.stdout.contains(" größer ") && run.stdout.contains("1 of 3"), "{run:?}");
     }
@@ -187,7 +189,7 @@ fn pipe_is_read_unless_it_is_endless_or_has_no_writer() {
     let (agent, folder) = (SingleAgent::start("20s"), Folder::new());
     let shell = |script: &str| {
         let mut shell = command("sh");
-        shell.args(["-c", script, env!("CARGO_BIN_EXE_leasehold"), &agent.address]);
+        shell.args(["-c", script, program_path(), &agent.address]);
         Process::spawn(shell.current_dir(folder.0.path())).wait()
     };
     shell(r#"echo "connect = '$1'" | "$0" holder x --config /dev/stdin"#).assert(0, &[]);

@@ -3,7 +3,7 @@
 use std::fs;
 
 use crate::{
-    harness::{NO_EARLIER_CLUSTER, Output, Process, free_addresses, leasehold, wait_for},
+    harness::{NO_EARLIER_CLUSTER, Output, Process, free_addresses, leasehold, program_path, wait_for},
     single_agent::SingleAgent,
 };
 
@@ -113,7 +113,7 @@ fn wrong_address_is_explained() {
 #[test]
 fn durations_of_go_and_systemd_reach_the_cluster() {
     let agent = SingleAgent::start("20s");
-    let program = env!("CARGO_BIN_EXE_leasehold");
+    let program = program_path();
     for (ttl, ms) in [("1h30m", 5_400_000), ("0.5m", 30_000), ("2min 5 s", 125_000)] {
         let run = agent.output(&[
             "run", "x", "--ttl", ttl, "--wait", "infinity", "--", program, "holder", "x", "--json",

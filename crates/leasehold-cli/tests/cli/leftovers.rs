@@ -8,8 +8,8 @@ use rustix::process::Signal;
 
 use crate::{
     harness::{
-        LONG_TTL, Orphan, Process, SHORT_TTL, command, is_alive, parent_of, pause, report_skipped,
-        send_signal, wait_for,
+        LONG_TTL, Orphan, Process, SHORT_TTL, command, is_alive, parent_of, pause, program_path,
+        report_skipped, send_signal, wait_for,
     },
     single_agent::SingleAgent,
 };
@@ -139,7 +139,7 @@ fn leftover_is_awaited_where_processes_can_not_be_listed() {
         let script =
             r#"mount -t tmpfs none /proc && mkdir /proc/self && ln -s "$0" /proc/self/exe && exec "$@""#;
         let mut shell = command("unshare");
-        shell.args(["-m", "sh", "-c", script, env!("CARGO_BIN_EXE_leasehold")]).args(words);
+        shell.args(["-m", "sh", "-c", script, program_path()]).args(words);
         shell
     };
     if !without_proc(&["true"]).output().is_ok_and(|output| output.status.success()) {
@@ -148,8 +148,7 @@ fn leftover_is_awaited_where_processes_can_not_be_listed() {
 
     let agent = SingleAgent::start(LONG_TTL);
     let run = |linger: &str, script: &str| {
-        let run =
-            [env!("CARGO_BIN_EXE_leasehold"), "run", "x", "--connect", &agent.address, "--linger", linger];
+        let run = [program_path(), "run", "x", "--connect", &agent.address, "--linger", linger];
         Process::spawn(without_proc(&run).args(["--", "sh", "-c", script])).wait()
     };
     let output = run("1h", "(sleep 1; echo done) &");

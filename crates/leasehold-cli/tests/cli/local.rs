@@ -12,7 +12,9 @@ use tempfile::TempDir;
 
 use crate::{
     full_disk::SmallDisk,
-    harness::{Output, Process, command, is_alive, leasehold, proc_stat, report_skipped, wait_for},
+    harness::{
+        Output, Process, command, is_alive, leasehold, proc_stat, program_path, report_skipped, wait_for,
+    },
 };
 
 const PRINT_TOKEN: [&str; 4] = ["--", "sh", "-c", "echo $LEASEHOLD_TOKEN"];
@@ -90,7 +92,7 @@ fn token(output: &Output) -> u64 {
 fn server_keeps_nothing_of_its_starter_and_ends_when_idle_with_its_data_kept() {
     let machine = Machine::new();
     let mut shell = command("sh");
-    shell.args(["-c", "exec \"$0\" \"$@\" 7>&1", env!("CARGO_BIN_EXE_leasehold")]);
+    shell.args(["-c", "exec \"$0\" \"$@\" 7>&1", program_path()]);
     shell.args(["run", "--local", "--cron", "@yearly", "job"]).args(PRINT_TOKEN);
     // This returns only when no process has the pipes open.
     let first = shell.env("LEASEHOLD_LOCAL_DIR", machine.directory()).stdin(Stdio::null()).output().unwrap();
@@ -161,7 +163,7 @@ fn deleted_directory_gives_no_second_holder() {
 fn server_is_no_part_of_a_command_that_starts_it() {
     let (outer, inner) = (Machine::new(), Machine::new());
     let variable = format!("LEASEHOLD_LOCAL_DIR={}", inner.directory().display());
-    let program = env!("CARGO_BIN_EXE_leasehold");
+    let program = program_path();
     let output = outer.spawn("run", &["a", "--", "env", &variable, program, "leases", "--local"]).wait();
     assert_eq!(output.code, 0, "{output:?}");
     assert_eq!(servers(&inner.directory()).len(), 1);
@@ -181,7 +183,7 @@ fn run_in_sandbox(machine: &Machine, args: &[&str]) -> Option<Process> {
         return None;
     }
     let mut run = sandbox("exec \"$0\" run --local \"$@\"");
-    Some(Process::spawn(run.arg(env!("CARGO_BIN_EXE_leasehold")).args(args)))
+    Some(Process::spawn(run.arg(program_path()).args(args)))
 }
 
 #[test]
@@ -248,7 +250,7 @@ fn user_without_a_home_must_name_a_directory_and_has_no_access_to_others() {
     let machine = Machine::new();
     fs::set_permissions(machine.0.path(), Permissions::from_mode(0o755)).unwrap();
     let program = machine.0.path().join("leasehold");
-    let built = env!("CARGO_BIN_EXE_leasehold");
+    let built = program_path();
     fs::hard_link(built, &program).or_else(|_| fs::copy(built, &program).map(drop)).unwrap();
     let run_as_other = |args: &[&str], variables: &[(&str, &Path)]| {
         let mut run = command(&program);

@@ -6,7 +6,7 @@ use rustix::process::Signal;
 
 use crate::{
     harness::{
-        LONG_TTL, NO_EARLIER_CLUSTER, Process, command, free_addresses, json_lines, leasehold,
+        LONG_TTL, NO_EARLIER_CLUSTER, Process, command, free_addresses, json_lines, leasehold, program_path,
         report_skipped, wait_for,
     },
     single_agent::SingleAgent,
@@ -207,7 +207,7 @@ fn every_example_works() {
     let dir = tempfile::tempdir().unwrap();
     let bin = dir.path().join("bin");
     fs::create_dir(&bin).unwrap();
-    std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_leasehold"), bin.join("leasehold")).unwrap();
+    std::os::unix::fs::symlink(program_path(), bin.join("leasehold")).unwrap();
     let path = format!("{}:{}", bin.display(), std::env::var("PATH").unwrap());
     let agent = SingleAgent::start_open(LONG_TTL);
     let [free_address] = free_addresses();

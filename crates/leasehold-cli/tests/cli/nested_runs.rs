@@ -5,7 +5,7 @@ use std::fs;
 use rustix::process::Signal;
 
 use crate::{
-    harness::{Process, leasehold, wait_for},
+    harness::{Process, leasehold, program_path, wait_for},
     single_agent::SingleAgent,
 };
 
@@ -15,7 +15,7 @@ fn inner_run_passes_a_set_that_waits_for_the_outer_one() {
     let go = agent.path("go");
     let script =
         r#"echo started; until [ -e "$GO" ]; do sleep 0.05; done; "$0" run b -- "$0" run c -- echo inner"#;
-    let outer = ["run", "a", "--", "sh", "-c", script, env!("CARGO_BIN_EXE_leasehold")];
+    let outer = ["run", "a", "--", "sh", "-c", script, program_path()];
     let outer = Process::spawn(agent.command(&outer).env("GO", &go));
     wait_for("the outer command", || outer.stdout().contains("started").then_some(()));
     let set = agent.spawn(&["run", "a", "b", "c", "--", "true"]);
@@ -49,7 +49,7 @@ fn invalid_program_is_refused_with_the_name_of_its_variable() {
 /// The command line of `run`s with these arguments, each in the command of the one before.
 fn nested(runs: &[&str]) -> Vec<String> {
     let line = runs.iter().map(|args| format!("run {args} --")).collect::<Vec<_>>();
-    let line = line.join(&format!(" {} ", env!("CARGO_BIN_EXE_leasehold"))) + " echo inner";
+    let line = line.join(&format!(" {} ", program_path())) + " echo inner";
     line.split(' ').map(str::to_owned).collect()
 }
 
@@ -96,7 +96,7 @@ fn inner_reader_behind_a_writer_fails_and_the_writer_keeps_its_place() {
     let go = agent.path("go");
     let script =
         r#"echo started; until [ -e "$GO" ]; do sleep 0.05; done; "$0" run --shared a -- echo inner"#;
-    let outer = ["run", "--shared", "a", "--", "sh", "-c", script, env!("CARGO_BIN_EXE_leasehold")];
+    let outer = ["run", "--shared", "a", "--", "sh", "-c", script, program_path()];
     let outer = Process::spawn(agent.command(&outer).env("GO", &go));
     wait_for("the outer command", || outer.stdout().contains("started").then_some(()));
     let writer = agent.queue("a", "writer", &[]);
@@ -110,7 +110,7 @@ fn run_that_the_outer_command_leaves_running_gets_the_name_afterwards() {
     let agent = SingleAgent::start("60s");
     let (go, log) = (agent.path("go"), agent.path("log"));
     let script = r#""$0" run a -- echo inner >"$LOG" 2>&1 & until [ -e "$GO" ]; do sleep 0.05; done"#;
-    let outer = ["run", "--leave-running", "a", "--", "sh", "-c", script, env!("CARGO_BIN_EXE_leasehold")];
+    let outer = ["run", "--leave-running", "a", "--", "sh", "-c", script, program_path()];
     let outer = Process::spawn(agent.command(&outer).env("GO", &go).env("LOG", &log));
     let logged = |text| fs::read_to_string(&log).ok()?.contains(text).then_some(());
     wait_for("the warning", || logged("`run --leave-running` around this one"));

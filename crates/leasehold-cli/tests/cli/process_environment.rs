@@ -7,14 +7,16 @@ use rustix::process::Signal;
 #[cfg(target_os = "linux")]
 use crate::harness::report_skipped;
 use crate::{
-    harness::{LONG_TTL, NO_EARLIER_CLUSTER, Process, command, free_addresses, pause, wait_for},
+    harness::{
+        LONG_TTL, NO_EARLIER_CLUSTER, Process, command, free_addresses, pause, program_path, wait_for,
+    },
     single_agent::SingleAgent,
 };
 
 /// A shell command that starts the program with these changes.
 fn leasehold_after(setup: &str, args: &[&str]) -> std::process::Command {
     let mut shell = command("sh");
-    shell.args(["-c", &format!("{setup} exec \"$0\" \"$@\""), env!("CARGO_BIN_EXE_leasehold")]).args(args);
+    shell.args(["-c", &format!("{setup} exec \"$0\" \"$@\""), program_path()]).args(args);
     shell
 }
 
@@ -81,7 +83,7 @@ fn run_works_in_another_pid_namespace() {
             return report_skipped("`run` in another PID namespace", "needs root and unshare");
         }
         let mut run = command("unshare");
-        run.args(flags).args([env!("CARGO_BIN_EXE_leasehold"), "run", "x", "--connect", &agent.address]);
+        run.args(flags).args([program_path(), "run", "x", "--connect", &agent.address]);
         let output = Process::spawn(run.args(["--", "sh", "-c", "sleep 600 & exit 3"])).wait();
         assert_eq!(output.code, 3, "{flags:?}: {output:?}");
     }

@@ -15,8 +15,8 @@ use rustix::process::{Pid, Signal, geteuid, kill_process};
 
 use crate::{
     harness::{
-        LONG_TTL, Process, SHORT_TTL, command, default_secret, is_alive, pause, proc_stat, report_skipped,
-        wait_for,
+        LONG_TTL, Process, SHORT_TTL, command, default_secret, is_alive, pause, proc_stat, program_path,
+        report_skipped, wait_for,
     },
     single_agent::SingleAgent,
 };
@@ -76,7 +76,7 @@ fn processes_older_than_the_command_are_not_ended() {
             exec $PROGRAM run x -- sh -c \"$COMMAND\"";
         let mut shell = command("sh");
         shell.args(["-c", script]).env("DIR", dir.path()).env("COMMAND", then);
-        shell.env("PROGRAM", env!("CARGO_BIN_EXE_leasehold")).env("LEASEHOLD_CONNECT", &agent.address);
+        shell.env("PROGRAM", program_path()).env("LEASEHOLD_CONNECT", &agent.address);
         let run = Process::spawn(&mut shell);
         let [child, grandchild] =
             ["child", "grandchild"].map(|file| wait_for(file, || read_pid(&dir.path().join(file))));
@@ -105,7 +105,7 @@ fn check_process_of_another_user(is_hidden: bool) {
     let program = dir.path().join("setpriv");
     let is_copied = ["/usr/bin/setpriv", "/bin/setpriv"].iter().any(|path| fs::copy(path, &program).is_ok());
     let nobody_can_run_leasehold = || {
-        let mut version = command(env!("CARGO_BIN_EXE_leasehold"));
+        let mut version = command(program_path());
         version.arg("--version").uid(NOBODY).stdout(Stdio::null());
         version.status().is_ok_and(|status| status.success())
     };
@@ -134,7 +134,7 @@ fn check_process_of_another_user(is_hidden: bool) {
         command.args(["-m", "sh"]);
     }
     command.args(["-c", if is_hidden { &hidden } else { as_nobody }, "sh"]);
-    command.arg(env!("CARGO_BIN_EXE_leasehold")).args(run);
+    command.arg(program_path()).args(run);
     command.env("LEASEHOLD_CONNECT", &agent.address).env("PROGRAM", &program).env("FILE", &file);
     command.env("LEASEHOLD_SECRET", default_secret());
 

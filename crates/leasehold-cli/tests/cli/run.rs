@@ -13,7 +13,7 @@ use crate::harness::command;
 use crate::{
     harness::{
         Cluster, LONG_TTL, Output, Process, SHORT_TTL, free_addresses, is_alive, json_lines, leasehold,
-        pause, wait_for,
+        pause, program_path, wait_for,
     },
     single_agent::SingleAgent,
 };
@@ -252,7 +252,7 @@ fn run_works_after_its_program_file_was_replaced() {
     let agent = SingleAgent::start(LONG_TTL);
     let dir = tempfile::tempdir().unwrap();
     let program = dir.path().join("leasehold");
-    fs::copy(env!("CARGO_BIN_EXE_leasehold"), &program).unwrap();
+    fs::copy(program_path(), &program).unwrap();
     let first = agent.hold("x", "first", &[]);
     let mut standby = command(&program);
     standby.args(["run", "x", "--connect", &agent.address, "--", "sh", "-c", "echo started"]);

@@ -8,8 +8,8 @@ use rustix::process::Signal;
 
 use crate::{
     harness::{
-        LONG_TTL, Orphan, Process, SHORT_TTL, command, has_tool, is_alive, parent_of, pause, send_signal,
-        wait_for,
+        LONG_TTL, Orphan, Process, SHORT_TTL, command, has_tool, is_alive, parent_of, pause, program_path,
+        send_signal, wait_for,
     },
     single_agent::SingleAgent,
 };
@@ -94,7 +94,7 @@ fn refused_watchdog_is_an_error_only_with_the_flag() {
     let agent = SingleAgent::start(LONG_TTL);
     let run = |flags: &[&str]| {
         let mut shell = command("bash");
-        shell.args(["-c", r#"ulimit -i 0; exec "$@""#, "bash", env!("CARGO_BIN_EXE_leasehold")]);
+        shell.args(["-c", r#"ulimit -i 0; exec "$@""#, "bash", program_path()]);
         shell.args(["run", "x", "--connect", &agent.address]).args(flags);
         Process::spawn(shell.arg("--").arg(script_without_first_line(&agent)).arg("a b")).wait()
     };

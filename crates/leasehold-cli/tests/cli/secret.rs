@@ -9,11 +9,9 @@ use std::{
 use rustix::process::Signal;
 
 use crate::{
-    harness::{NO_EARLIER_CLUSTER, Process, command, free_addresses, leasehold, wait_for},
+    harness::{NO_EARLIER_CLUSTER, Process, command, free_addresses, leasehold, program_path, wait_for},
     replicas::{Replicas, first_line, new_secret, output, printed, stop},
 };
-
-const PROGRAM: &str = env!("CARGO_BIN_EXE_leasehold");
 
 /// Whether the text has the random part of a secret, or the end of a ticket's key.
 fn reveals(text: &str, secret: &str) -> bool {
@@ -28,7 +26,7 @@ fn ticket_is_all_that_a_client_needs_and_permits_only_its_role() {
     let ticket = |role: &str| printed(&mut replicas.command(&["ticket", "billing", "--role", role]));
     let (client, reader) = (ticket("client"), ticket("reader"));
     let with = |ticket: &str, args: &[&str]| output(leasehold(args).env("LEASEHOLD_TICKET", ticket));
-    let nested = with(&client, &["run", "orders", "--", PROGRAM, "holder", "orders"]);
+    let nested = with(&client, &["run", "orders", "--", program_path(), "holder", "orders"]);
     assert!(nested.code == 0 && nested.stdout.contains("billing"), "{nested:?}");
     with(&client, &["leave", "a"]).assert(1, &["member"]);
     with(&client, &["run", "orders", "--as", "anna", "--", "true"]).assert(2, &["\"billing\"", "--as"]);
@@ -36,7 +34,7 @@ fn ticket_is_all_that_a_client_needs_and_permits_only_its_role() {
     with(&reader, &["run", "orders", "--", "true"]).assert(1, &["reader"]);
     with(&client[..client.len() - 9], &["leases"]).assert(2, &["LEASEHOLD_TICKET", "incomplete"]);
     let mut from_pipe = command("sh");
-    from_pipe.args(["-c", "echo \"$T\" | \"$0\" leases --ticket-file /dev/stdin", PROGRAM]);
+    from_pipe.args(["-c", "echo \"$T\" | \"$0\" leases --ticket-file /dev/stdin", program_path()]);
     output(from_pipe.env("T", &reader)).assert(0, &[]);
 
     // A flag precedes a variable, and that the file. Among equals, the ticket is used.
@@ -179,7 +177,7 @@ fn file_with_a_secret_or_a_ticket_is_not_left_readable_for_everybody() {
         "$0" secret > of-group
         "$0" secret >> appended
     "#;
-    output(command("sh").args(["-ec", script, PROGRAM]).current_dir(&dir)).assert(0, &[]);
+    output(command("sh").args(["-ec", script, program_path()]).current_dir(&dir)).assert(0, &[]);
 
     for (name, mode) in
         [("secret", 0o600), ("ticket", 0o600), ("authority", 0o644), ("of-group", 0o640), ("appended", 0o600)]
@@ -208,7 +206,7 @@ fn content_of_a_data_directory_is_private_and_the_directory_keeps_its_mode() {
     let data = dir.path().join("data");
     let use_directory = || {
         let mut agent = command("sh");
-        agent.args(["-c", r#"umask 0; exec "$0" "$@""#, PROGRAM, "agent", "--listen", &address]);
+        agent.args(["-c", r#"umask 0; exec "$0" "$@""#, program_path(), "agent", "--listen", &address]);
         agent.args(["--founder", &address]).args(NO_EARLIER_CLUSTER).arg("--data-dir").arg(&data);
         let mut agent = Process::spawn(&mut agent);
         first_line(&mut agent);

@@ -4,7 +4,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::{
-    harness::{Process, json_lines, leasehold, wait_for},
+    harness::{Process, json_lines, leasehold, program_path, wait_for},
     single_agent::SingleAgent,
 };
 
@@ -52,7 +52,7 @@ fn command_learns_all_names_and_subtrees_of_its_lease() {
         [&json!("b"), &json!(["b", "c, d"]), &json!(["docs", "src"])]
     );
     // An inner `run` replaces all of them, and knows them.
-    let inner = [env!("CARGO_BIN_EXE_leasehold"), "run", "x", "--", "sh", "-c", script];
+    let inner = [program_path(), "run", "x", "--", "sh", "-c", script];
     let output = agent.output(&[&words("run --subtree src --")[..], &inner].concat());
     assert_eq!((output.stdout.as_str(), output.stderr.as_str()), ("x|x|\n", ""));
 }

@@ -6,8 +6,8 @@ use rustix::process::Signal;
 
 use crate::{
     harness::{
-        Cluster, LONG_TTL, Orphan, Process, command, free_addresses, is_alive, leasehold, report_skipped,
-        wait_for,
+        Cluster, LONG_TTL, Orphan, Process, command, free_addresses, is_alive, leasehold, program_path,
+        report_skipped, wait_for,
     },
     single_agent::SingleAgent,
 };
@@ -33,12 +33,7 @@ fn sigterm_ends_run_as_the_main_process_of_a_systemd_service() {
     let agent = SingleAgent::start("60s");
     for (pid, signal) in [("$$", Some(Signal::TERM.as_raw())), ("1", None)] {
         let mut unit = command("sh");
-        unit.args([
-            "-c",
-            &format!("SYSTEMD_EXEC_PID={pid} exec \"$@\""),
-            "sh",
-            env!("CARGO_BIN_EXE_leasehold"),
-        ]);
+        unit.args(["-c", &format!("SYSTEMD_EXEC_PID={pid} exec \"$@\""), "sh", program_path()]);
         unit.args([
             "run",
             "x",
@@ -136,7 +131,7 @@ fn first_process_exits_with_the_code_of_the_signal() {
     }
     let agent = SingleAgent::start("20s");
     let mut run = command("unshare");
-    run.args(flags).args([env!("CARGO_BIN_EXE_leasehold"), "run", "x", "--connect", &agent.address]);
+    run.args(flags).args([program_path(), "run", "x", "--connect", &agent.address]);
     // Inside the new namespace, process 1 is `run`.
     let output = Process::spawn(run.args(["--", "sh", "-c", "kill -TERM 1; exec sleep 600"])).wait();
     assert_eq!((output.code, output.signal), (143, None), "{output:?}");

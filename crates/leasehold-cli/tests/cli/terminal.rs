@@ -18,7 +18,7 @@ use rustix::{
 };
 
 use crate::{
-    harness::{SHORT_TTL, command, is_alive, parent_of, report_skipped, wait_for},
+    harness::{SHORT_TTL, command, is_alive, parent_of, program_path, report_skipped, wait_for},
     single_agent::SingleAgent,
 };
 
@@ -46,7 +46,7 @@ impl Terminal {
         unlockpt(&keyboard).unwrap();
         let terminal = ioctl_tiocgptpeer(&keyboard, flags).unwrap();
         let stream = || Stdio::from(terminal.try_clone().unwrap());
-        let bin = Path::new(env!("CARGO_BIN_EXE_leasehold")).parent().unwrap();
+        let bin = Path::new(program_path()).parent().unwrap();
         let path = format!("{}:{}", bin.display(), std::env::var("PATH").unwrap());
         shell.args(["--ctty", "bash", "--norc", "--noprofile", "--noediting", "-i"]);
         shell.env("PATH", path).env("LEASEHOLD_CONNECT", &agent.address).env("PS1", "").env("TERM", "xterm");

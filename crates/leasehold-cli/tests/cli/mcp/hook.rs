@@ -10,7 +10,7 @@ use std::{
 use serde_json::{Value, json};
 
 use super::{LONG, Project, Server, create_checkout};
-use crate::harness::{Output, command, free_addresses, wait_for};
+use crate::harness::{Output, command, free_addresses, program_path, wait_for};
 
 /// Runs a hook with this input.
 pub(super) fn run(command: &mut Command, input: &impl ToString) -> Output {
@@ -179,7 +179,7 @@ fn claim_without_a_caller_belongs_to_the_process_that_started_its_server() {
         "$0" hook <../input >&2; echo $? >../code; wait"#;
     let project = Project::new();
     let mut agent = command("sh");
-    agent.args(["-c", AGENT, env!("CARGO_BIN_EXE_leasehold")]).current_dir(&project.root);
+    agent.args(["-c", AGENT, program_path()]).current_dir(&project.root);
     let mut server = Server::start(
         agent.env("LEASEHOLD_CONNECT", &project.agent.address).env_remove("CLAUDE_PROJECT_DIR"),
     );

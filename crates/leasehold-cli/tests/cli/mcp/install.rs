@@ -9,7 +9,7 @@ use super::{
     Project, Server, create_checkout,
     hook::{before_tool, run},
 };
-use crate::harness::{Output, command, leasehold};
+use crate::harness::{Output, command, leasehold, program_path};
 
 /// A checkout, and a directory for `--local`.
 struct Laptop(TempDir);
@@ -140,7 +140,7 @@ fn installed_hooks_keep_their_prefix_and_their_program() {
     laptop.install(&["--local"]).assert(0, &[]);
     assert_eq!(laptop.json(".claude/settings.json"), new);
 
-    let moved = |text: String| text.replace(env!("CARGO_BIN_EXE_leasehold"), "/opt/leasehold");
+    let moved = |text: String| text.replace(program_path(), "/opt/leasehold");
     fs::write(laptop.root().join(".claude/settings.json"), moved(new.to_string())).unwrap();
     fs::write(laptop.root().join(".mcp.json"), moved(laptop.text(".mcp.json"))).unwrap();
     assert!(laptop.install(&["--local"]).stdout.contains(r#"using the program "/opt/leasehold""#));

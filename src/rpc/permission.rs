@@ -2,8 +2,8 @@
 //! and those over HTTP.
 
 use super::{BatchedRequest, Filter, Request};
+use crate::types::user;
 use crate::types::{AgentName, LeaseScope, LeaseUse, NameSet, Rights, Role};
-use crate::{state_machine::Acquire, types::user};
 
 impl Request {
     /// Checks that the caller's rights allow this request, and the agent name in it. `agent` is the caller's own name, or
@@ -153,7 +153,7 @@ mod tests {
     use std::{sync::Arc, time::Duration};
 
     use super::*;
-    use crate::state_machine::AcquireParams;
+    use crate::state_machine::{Acquire, AcquireParams};
     use crate::{
         rpc::{LeasesSince, OlderLeases},
         types::{ClusterId, LeasePermissions, Name, Token},

@@ -148,7 +148,8 @@ struct DeadlineKey {
 
 /// The deadlines of a leader for all holders, waiters and lock delays, in one term.
 ///
-/// Each call takes O(log n), each deadline about 75 bytes. The leader's timer runs this loop: sleep until
+/// Each call takes O(log n) and at most one look at the young keys, each deadline about 75 bytes.
+/// The leader's timer runs this loop: sleep until
 /// [`next_wake`](Self::next_wake), call [`handle_wake`](Self::handle_wake) and [`inherit_next`](Self::inherit_next), then
 /// propose to expire what [`take_expired`](Self::take_expired) returns.
 #[derive(Debug)]

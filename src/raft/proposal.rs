@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_that_are_alike_are_written_as_differences_from_format_8_on() {
+    fn differences_of_format_8_are_short_and_match_their_golden_file() {
         let entry = |command| Entry { wall_unix_ms: 1_700_000_000_000, command };
         let acquire = |name, id| entry(Command::Acquire(Acquire::sample(name, id, "a")));
         let release = |id| entry(Command::Release { lease_id: LeaseId::from_bits(id), exit_code: Some(0) });

@@ -294,7 +294,12 @@ impl<T> WaitListEntry<'_, T> {
         }
 
         match self.number.and_then(|number| wait_list.find(number)?.as_mut()) {
-            Some(waker) => waker.clone_from(cx.waker()),
+            Some(waker) if waker.will_wake(cx.waker()) => {}
+            Some(waker) => {
+                // As in `drop`.
+                let _old = mem::replace(waker, cx.waker().clone());
+                drop(wait_list);
+            }
             None => self.number = Some(wait_list.push(cx.waker().clone())),
         }
         #[cfg(feature = "chaos")]

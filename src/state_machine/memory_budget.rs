@@ -255,7 +255,8 @@ mod tests {
                 let agent =
                     if leases.of_different_agents { format!("agent-{count}") } else { "a".to_owned() };
                 let outcome = apply(Command::Acquire(Acquire {
-                    name: name.clone(), // Distributed over the maps like random ids.
+                    name: name.clone(),
+                    // Distributed over the maps like random ids.
                     lease_id: LeaseId::from_bits(
                         u128::from(count).wrapping_mul(0x9E37_79B9_7F4A_7C15_F39C_C060_5CED_C835),
                     ),

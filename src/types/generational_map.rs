@@ -23,8 +23,10 @@ use foldhash::fast::RandomState;
 
 use super::block_map::BlockMap;
 
-/// The most young keys. It also limits the time of a promotion, and of a search among keys whose hashes collide.
-const YOUNG_MAX: usize = if cfg!(test) { 4 } else { 1_536 };
+/// The most young keys. It also limits the time of a promotion, and of a search among keys whose hashes collide. The
+/// tests and simulations of this repository have few leases, and must still reach both generations.
+const YOUNG_MAX: usize =
+    if cfg!(any(test, all(feature = "chaos", feature = "test-support"))) { 4 } else { 1_536 };
 
 /// An ordered map whose new keys are quick to insert, find and remove. Each key is in one generation.
 #[derive(Clone)]
@@ -154,7 +156,8 @@ impl<K: Ord + Hash + Clone, V, Old: OrderedMap<K, V>> GenerationalMap<K, V, Old>
 
     /// Promotes the young keys, and returns the whole map. Use it before many ordered reads, and to insert keys that will stay.
     pub(crate) fn promote(&mut self) -> &mut Old {
-        if self.young_min.take().is_some() {
+        self.young_min = None;
+        if !self.young.is_empty() {
             // In order, so that even the layout of the old map depends on no hash.
             let mut young = Vec::from_iter(self.young.drain());
             young.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));

@@ -1,6 +1,6 @@
-"""The fenced object of both languages, on real S3 servers. Run it under `.ci/with-stores minio,seaweedfs`.
+"""The fenced object of both languages, on real S3 servers. Run it under `.ci/with-stores seaweedfs`.
 
-With FENCES_WITH_ALL_FAULTS, it also needs `ceph`.
+With FENCES_WITH_ALL_FAULTS, it also needs `minio` and `ceph`.
 """
 
 import json

@@ -9,17 +9,18 @@ use bytes::Bytes;
 
 use crate::{
     raft::EventOrigin,
-    rpc::{ChangeKind, PastEvent, PastEventKind},
-    state_machine::{EndReason, Event, time_of},
+    rpc::{ChangeKind, LeaveReason, PastEvent, PastEventKind},
+    state_machine::{EndReason, Event, FinalState, time_of},
     types::{AgentName, Name, Token},
 };
 
-/// A wait for a plain name, its grant without metadata, or its release.
+/// A wait for a plain name, its end by the waiter, its grant without metadata, or its release.
 ///
 /// It belongs to a record with its *texts*: the name, and then the name of the agent.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum PlainEvent {
     Queued { name_len: u16 },
+    GaveUp { name_len: u16 },
     Granted { name_len: u16, ttl_ms: u32, token: Token },
     Released { name_len: u16, token: Token },
 }
@@ -31,6 +32,9 @@ impl PlainEvent {
         let name_len = name.len().try_into().ok()?;
         let (plain, owner) = match *event {
             Event::Queued { set: None, ref owner, .. } => (Self::Queued { name_len }, owner),
+            Event::LeftQueue { set: None, reason: FinalState::Cancelled, cause: None, ref owner, .. } => {
+                (Self::GaveUp { name_len }, owner)
+            }
             Event::Granted { set: None, ref owner, ref metadata, ttl_ms, token, .. }
                 if metadata.is_empty() =>
             {
@@ -54,8 +58,10 @@ impl PlainEvent {
     }
 
     fn split(self, texts: &[u8]) -> (&[u8], &[u8]) {
-        let (Self::Queued { name_len } | Self::Granted { name_len, .. } | Self::Released { name_len, .. }) =
-            self;
+        let (Self::Queued { name_len }
+        | Self::GaveUp { name_len }
+        | Self::Granted { name_len, .. }
+        | Self::Released { name_len, .. }) = self;
         texts.split_at(name_len.into())
     }
 
@@ -75,6 +81,7 @@ impl PlainEvent {
         let (name, agent) = self.read_names(texts)?;
         Some(match self {
             Self::Queued { .. } => ChangeKind::Queued { name, agent },
+            Self::GaveUp { .. } => ChangeKind::LeftQueue { name, agent },
             Self::Granted { ttl_ms, token, .. } => {
                 let ttl = Duration::from_millis(ttl_ms.into());
                 ChangeKind::Granted { name, agent, token, ttl, metadata: Bytes::new() }
@@ -107,6 +114,7 @@ impl PlainEvent {
     fn past_kind(self) -> PastEventKind {
         match self {
             Self::Queued { .. } => PastEventKind::Queued,
+            Self::GaveUp { .. } => PastEventKind::LeftQueue(LeaveReason::GaveUp),
             Self::Granted { token, .. } => PastEventKind::Granted(token),
             Self::Released { token, .. } => {
                 PastEventKind::Ended { token, reason: EndReason::Released, exit_code: None }

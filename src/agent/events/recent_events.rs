@@ -83,7 +83,10 @@ impl RecentEvent<'_> {
     pub(crate) fn may_match(&self, filter: &Filter) -> bool {
         match &self.header.form {
             Form::Plain(plain, _) => filter.matches(plain.name(self.record), false),
-            Form::Value(_) => true,
+            Form::Value(event) => {
+                let plain_name = event.name().filter(|_| event.set().is_none());
+                plain_name.is_none_or(|name| filter.matches(name.as_str().as_bytes(), false))
+            }
         }
     }
 
@@ -260,7 +263,7 @@ mod tests {
                 name: name(),
                 lease_id,
                 owner: owner(),
-                reason: FinalState::Expired,
+                reason: FinalState::Cancelled,
                 set: None,
                 cause: None,
             },

@@ -49,6 +49,6 @@ impl LeaseTable {
     /// A subtree also counts as the names in use below it, which its check may look at.
     fn names_in_set(&self, set: &NameSet, max: usize) -> usize {
         let below = set.members().iter().flat_map(|member| self.names_below(member));
-        set.len() + below.take(max).count()
+        set.len() + below.take(max.saturating_sub(set.len())).count()
     }
 }

@@ -139,7 +139,8 @@ impl Comparison {
                         metadata: Bytes::from(vec![*a as u8; *a]),
                         seen: self.table.applied().saturating_sub(*lag),
                         mode,
-                        lock_delay_ms: if *has_lock_delay && mode == Mode::Exclusive { 500 } else { 0 }, // The time of ten entries.
+                        lock_delay_ms: if *has_lock_delay && mode == Mode::Exclusive { 500 } else { 0 },
+                        // The time of ten entries.
                         period_ms: if *run > 0 && mode == Mode::Exclusive { 100 } else { 0 },
                         retry_failed: *run == 2,
                         late_ms: 40 * (*a as u64 % 4),

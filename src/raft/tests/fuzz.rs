@@ -14,6 +14,7 @@ use crate::{
             AppendRequest, AppendResponse, Probe, ProbeReply, SnapshotChunk, SnapshotProgress,
             TransferRequest, TransferResponse, VoteRequest, VoteResponse,
         },
+        proposal::Proposal,
         types::{Entry, LogId, Member, SnapshotMeta, Vote},
     },
     storage::{MemoryJournal, RecoveredState},
@@ -37,6 +38,7 @@ pub(crate) const CHECKS: &[fn(&[u8])] = &[
     check_round_trip::<Member>,
     check_round_trip::<Probe>,
     check_round_trip::<ProbeReply>,
+    check_round_trip::<Proposal>,
 ];
 
 /// Opens a log with arbitrary records. The log must refuse them, or contain exactly these entries.

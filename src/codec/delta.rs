@@ -23,7 +23,7 @@ pub(crate) trait Delta: Serialize + DeserializeOwned {
     /// `None` if the two differ too much.
     fn difference_from(&self, previous: &Self) -> Option<Self::Difference>;
 
-    /// The item that differs from this one in this way. `None` if no item can.
+    /// The item whose [difference](Self::difference_from) from this one is given. `None` if no item can have it.
     fn patched(&self, difference: Self::Difference) -> Option<Self>;
 
     /// An upper bound for its encoded size.
@@ -45,7 +45,10 @@ pub(crate) fn serialize<T: Delta, S: Serializer>(items: &[T], serializer: S) -> 
     serializer.collect_seq(items.iter().map(|item| {
         let difference = previous.replace(item).and_then(|previous| item.difference_from(previous));
         expanded += difference.as_ref().map_or(0, |_| item.bytes_max());
-        difference.filter(|_| expanded <= EXPANDED_BYTES_MAX).map_or(Item::Whole(item), Item::Difference)
+        match difference {
+            Some(difference) if expanded <= EXPANDED_BYTES_MAX => Item::Difference(difference),
+            _ => Item::Whole(item),
+        }
     }))
 }
 

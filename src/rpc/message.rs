@@ -251,11 +251,8 @@ impl Delta for BatchedRequest {
     }
 
     fn patched(&self, difference: CommandDifference) -> Option<Self> {
-        let (Self::Acquire(previous), CommandDifference::Acquire { name, lease_id }) = (self, difference)
-        else {
-            return None;
-        };
-        Some(Self::Acquire(Acquire { name, lease_id, params: previous.params.clone() }))
+        let Self::Acquire(previous) = self else { return None };
+        previous.patched(difference).map(Self::Acquire)
     }
 
     fn bytes_max(&self) -> usize {

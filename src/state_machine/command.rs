@@ -93,10 +93,8 @@ impl Delta for Entry {
 
     fn patched(&self, difference: CommandDifference) -> Option<Self> {
         let command = match difference {
-            CommandDifference::Acquire { name, lease_id } => {
-                Command::Acquire(Acquire { name, lease_id, params: self.command.acquire()?.params.clone() })
-            }
             CommandDifference::Release { lease_id, exit_code } => Command::Release { lease_id, exit_code },
+            difference => Command::Acquire(self.command.acquire()?.patched(difference)?),
         };
         Some(Self { wall_unix_ms: self.wall_unix_ms, command })
     }
@@ -371,6 +369,11 @@ impl Acquire {
     pub(crate) fn difference_from(&self, previous: &Self) -> Option<CommandDifference> {
         let difference = || CommandDifference::Acquire { name: self.name.clone(), lease_id: self.lease_id };
         (self.params == previous.params).then(difference)
+    }
+
+    pub(crate) fn patched(&self, difference: CommandDifference) -> Option<Self> {
+        let CommandDifference::Acquire { name, lease_id } = difference else { return None };
+        Some(Self { name, lease_id, params: self.params.clone() })
     }
 
     /// An upper bound for the encoded size of its [`Entry`].

@@ -83,10 +83,8 @@ impl RecentEvent<'_> {
     pub(crate) fn may_match(&self, filter: &Filter) -> bool {
         match &self.header.form {
             Form::Plain(plain, _) => filter.matches(plain.name(self.record), false),
-            Form::Value(event) => {
-                let plain_name = event.name().filter(|_| event.set().is_none());
-                plain_name.is_none_or(|name| filter.matches(name.as_str().as_bytes(), false))
-            }
+            Form::Value(event) if event.set().is_some() => true,
+            Form::Value(event) => event.name().is_none_or(|name| filter.matches(name.as_str().as_bytes(), false)),
         }
     }
 
@@ -267,6 +265,14 @@ mod tests {
                 set: None,
                 cause: None,
             },
+            Event::LeftQueue {
+                name: name(),
+                lease_id,
+                owner: owner(),
+                reason: FinalState::Expired,
+                set: None,
+                cause: None,
+            },
             Event::LockDelayEnded { name: name(), lease_id },
             Event::Ended {
                 name: name(),
@@ -280,10 +286,10 @@ mod tests {
             },
         ];
         let origins =
-            [3, 3, 4, 5, 5, 6, 6, 6, 7, 7].map(|index| EventOrigin { index, wall_unix_ms: 1_000 * index });
+            [3, 3, 4, 5, 5, 6, 6, 6, 6, 7, 7].map(|index| EventOrigin { index, wall_unix_ms: 1_000 * index });
         let mut recent = RecentEvents::default();
         recent.push(&all, &origins);
-        for (prefix, count) in [("", 9), ("a/", 9), ("b", 0)] {
+        for (prefix, count) in [("", 10), ("a/", 10), ("b", 0)] {
             let (filter, mut changes) = (Filter::prefix(prefix).unwrap(), Vec::new());
             let events = recent.after(0).unwrap().filter(|event| event.may_match(&filter));
             events.for_each(|event| event.add_changes(&filter, &mut changes));

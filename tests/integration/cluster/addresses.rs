@@ -7,11 +7,10 @@ use std::{
 
 use leasehold::{
     Agent,
-    errors::StartError,
     members::{MemberReport, MemberRole, NodeId},
 };
 
-use super::fixture::{Cluster, free_addresses, with_timeout};
+use super::fixture::{Cluster, free_addresses, wait_until, with_timeout};
 
 /// Polls until the leader's list of members meets the condition.
 async fn wait_for_members(agent: &Agent, what: &str, condition: impl Fn(&[MemberReport]) -> bool) {
@@ -98,12 +97,16 @@ async fn agent_with_the_address_or_name_of_a_running_member_waits_outside() {
         ("agent-1", &own, "another agent with the name agent-1 runs at"),
     ] {
         let agent = Agent::builder(name).listen(&own).advertise(advertised).join(cluster.list_with(&own));
-        let agent = agent.data_dir(dir.path().join(name));
-        let error =
-            agent.timing(cluster.timing).start_within(Duration::from_secs(2)).start().await.unwrap_err();
-        assert!(matches!(error, StartError::NotReady { .. }), "{error}");
-        let error = error.to_string();
-        assert!(error.contains(reason) && error.contains(&cluster.addresses[1]), "{error}");
+        let agent = agent.data_dir(dir.path().join(name)).timing(cluster.timing);
+        let agent = agent.start_in_background().await.unwrap();
+
+        // A time limit for the start could end before the leader has answered.
+        let has_reason = |text: String| text.contains(reason) && text.contains(&cluster.addresses[1]);
+        wait_until(reason, || agent.waiting_for().is_some_and(has_reason)).await;
+        let ready = tokio::time::timeout(Duration::from_secs(2), agent.ready()).await;
+        assert!(ready.is_err(), "{ready:?}");
+
+        agent.shutdown().await;
         assert_eq!(addresses(&cluster.agents[0].members().await.unwrap()), members);
     }
     // It joins when the other one has ended, and is ready when it has the vote. So the next one can be replaced then.

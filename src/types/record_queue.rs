@@ -72,6 +72,12 @@ impl<H> RecordQueue<H> {
 
     /// Adds one record with the bytes of these parts.
     pub(crate) fn push_joined<const N: usize>(&mut self, header: H, parts: [&[u8]; N]) {
+        let (block, start) = self.store(parts);
+        self.records.push_back(Record { header, block, start });
+    }
+
+    /// Appends the bytes of a record to the blocks. Returns the number of its block, and its start there.
+    fn store<const N: usize>(&mut self, parts: [&[u8]; N]) -> (u32, u32) {
         let len: usize = parts.iter().map(|part| part.len()).sum();
         let block = match self.blocks.back_mut().filter(|block| block.len() + len <= BLOCK_BYTES) {
             Some(block) => block,
@@ -86,8 +92,7 @@ impl<H> RecordQueue<H> {
             block.extend_from_slice(part);
         }
 
-        let block = self.first_block.wrapping_add(self.blocks.len() as u32 - 1);
-        self.records.push_back(Record { header, block, start });
+        (self.first_block.wrapping_add(self.blocks.len() as u32 - 1), start)
     }
 
     /// Removes the oldest record, and returns its header.
@@ -116,23 +121,29 @@ impl<H> RecordQueue<H> {
 
     /// Keeps the records whose positions meet the condition. It needs no room for a copy of them.
     pub(crate) fn retain(&mut self, is_kept: impl Fn(usize) -> bool) {
-        let mut kept = Self { spare_blocks: std::mem::take(&mut self.spare_blocks), ..Self::default() };
-        // The records move from the front of one list to its back.
-        let (mut records, blocks) = (std::mem::take(&mut self.records), &mut self.blocks);
-        let count = records.len();
-        for position in 0..count {
-            let (Some(record), Some(block)) = (records.pop_front(), blocks.front()) else { break };
-            let next = records.front().filter(|next| position + 1 < count && next.block == record.block);
-            let end = next.map(|next| next.start as usize);
-            if is_kept(position) {
-                kept.push_back(record.header, &block[record.start as usize..end.unwrap_or(block.len())]);
-                records.extend(kept.records.pop_back());
+        let mut records = std::mem::take(&mut self.records);
+        let list = records.make_contiguous();
+
+        // The kept records move to the front of the list. Their bytes move to new blocks, for which each old one is used again.
+        let (mut position, mut kept) = (0, 0);
+        for block in std::mem::take(&mut self.blocks) {
+            let number = list[position].block;
+            while position < list.len() && list[position].block == number {
+                if is_kept(position) {
+                    let next = list.get(position + 1).filter(|next| next.block == number);
+                    let end = next.map_or(block.len(), |next| next.start as usize);
+                    let record = &mut list[position];
+                    (record.block, record.start) = self.store([&block[record.start as usize..end]]);
+                    list.swap(kept, position);
+                    kept += 1;
+                }
+                position += 1;
             }
-            if end.is_none() {
-                kept.keep_spare(blocks.pop_front());
-            }
+            self.keep_spare(Some(block));
         }
-        *self = Self { records, ..kept };
+
+        records.truncate(kept);
+        self.records = records;
     }
 
     fn keep_spare(&mut self, block: Option<Vec<u8>>) {

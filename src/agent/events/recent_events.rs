@@ -84,7 +84,9 @@ impl RecentEvent<'_> {
         match &self.header.form {
             Form::Plain(plain, _) => filter.matches(plain.name(self.record), false),
             Form::Value(event) if event.set().is_some() => true,
-            Form::Value(event) => event.name().is_none_or(|name| filter.matches(name.as_str().as_bytes(), false)),
+            Form::Value(event) => {
+                event.name().is_none_or(|name| filter.matches(name.as_str().as_bytes(), false))
+            }
         }
     }
 

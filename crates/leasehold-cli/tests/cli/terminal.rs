@@ -18,7 +18,7 @@ use rustix::{
 };
 
 use crate::{
-    harness::{SHORT_TTL, command, is_alive, parent_of, program_path, report_skipped, wait_for},
+    harness::{SHORT_TTL, command, is_alive, parent_of, proc_stat, program_path, report_skipped, wait_for},
     single_agent::SingleAgent,
 };
 
@@ -210,6 +210,8 @@ fn the_jobs_of_a_nested_shell_end_with_the_lease() {
     let run = parent_of(guard);
     // If `run` has failed, the outer shell has answered, and this is the process that has started the tests.
     assert_eq!(parent_of(run), i32::try_from(terminal.shell.id()).unwrap());
+    // A nested shell that began to read only after the kill would exit, and take the terminal from the outer one.
+    wait_for("the nested shell to read", || (proc_stat(nested).unwrap()[0] == "S").then_some(()));
     kill_process(Pid::from_raw(run).unwrap(), Signal::KILL).unwrap();
     wait_for("the end of all", || [nested, job, guard].iter().all(|&pid| !is_alive(pid)).then_some(()));
     terminal.expect_shell_in_foreground();

@@ -102,9 +102,11 @@ async fn agent_with_the_address_or_name_of_a_running_member_waits_outside() {
 
         // A time limit for the start could end before the leader has answered.
         let has_reason = |text: String| text.contains(reason) && text.contains(&cluster.addresses[1]);
-        wait_until(reason, || agent.waiting_for().is_some_and(has_reason)).await;
+        let gives_reason = || agent.waiting_for().is_some_and(has_reason);
+        wait_until(reason, gives_reason).await;
         let ready = tokio::time::timeout(Duration::from_secs(2), agent.ready()).await;
         assert!(ready.is_err(), "{ready:?}");
+        wait_until(reason, gives_reason).await;
 
         agent.shutdown().await;
         assert_eq!(addresses(&cluster.agents[0].members().await.unwrap()), members);

@@ -203,11 +203,7 @@ fn status_fails_if_the_lost_majority_comes_back() {
     cluster.restart(0);
     for order in [[0, 1, 2], [1, 0, 2]] {
         let connect = order.map(|index: usize| cluster.addresses()[index].as_str()).join(",");
-        // `status` ends after two seconds, and an agent of the other generation takes a second connection.
-        let status = wait_for("a status that has not run out of time", || {
-            let status = output(&["status", "--connect", &connect]);
-            (!status.stdout.contains("no answer within")).then_some(status)
-        });
+        let status = output(&["status", "--connect", &connect]);
         let explains = status.stderr.contains("generation 0") && status.stderr.contains("generation 1");
         assert!(status.code == 1 && explains && !status.stdout.contains("no answer"), "{status:?}");
         let last_column: Vec<_> =

@@ -8,9 +8,11 @@
 //! | `rounds.rs` | takes a survey: which agents are asked, and in which order |
 //! | `questions.rs` | asks one agent, at its address and through the connected agent |
 //! | `time_limit.rs` | how long an answer may take |
+//! | `stopwatch.rs` | which time counts |
 
 mod questions;
 mod rounds;
+mod stopwatch;
 mod time_limit;
 
 use std::collections::BTreeSet;

@@ -6,25 +6,26 @@
 //! 4. Agents with a quorum tell the health of the cluster.
 //! 5. If the cluster works, it lists its jobs.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, convert::identity, time::Duration};
 
 use futures_util::future::{join, join_all};
 use leasehold::{
     Client,
     errors::ReadError,
     members::{ClusterHealth, StatusReport},
-    time::{Clock as _, SystemClock},
 };
 
 use super::{
     Answer, StatusResult, Survey, health_sources, latest,
     questions::ask_both_ways,
+    stopwatch::Stopwatch,
     time_limit::{CONNECT_TIMEOUT, STATUS_TIMEOUT, TimeLimit},
 };
 use crate::{
     commands::status::silent_aliases,
     connect::{Connector, NotConnected},
     error::CliError,
+    runtime,
 };
 
 /// The questions about the health and the jobs each have this time, also after a silent member has used up the rest.
@@ -33,7 +34,16 @@ const HEALTH_TIME_MIN: Duration = Duration::from_secs(1);
 impl Survey {
     /// `then` can ask more, before the client is closed.
     pub(crate) async fn take(connector: &Connector, then: impl AsyncFnOnce(&Client, &Self)) -> Self {
-        let start = SystemClock.now();
+        let stopwatch = Stopwatch::new();
+        let survey = Self::take_with(&stopwatch, connector, then);
+        runtime::race(stopwatch.run(), runtime::never).or(survey, identity).await
+    }
+
+    async fn take_with(
+        stopwatch: &Stopwatch,
+        connector: &Connector,
+        then: impl AsyncFnOnce(&Client, &Self),
+    ) -> Self {
         let connected =
             connector.connect(|builder| builder.short_lived().connect_within(CONNECT_TIMEOUT)).await;
         let client = match connected {
@@ -44,8 +54,10 @@ impl Survey {
         };
 
         // The wait for mDNS says nothing about the agents.
-        let start = if connector.uses_lan() { SystemClock.now() } else { start };
-        let survey = match Self::of_cluster(&client, TimeLimit { client: &client, start }).await {
+        if connector.uses_lan() {
+            stopwatch.reset();
+        }
+        let survey = match Self::of_cluster(&client, TimeLimit { client: &client, stopwatch }).await {
             Ok(survey) => survey,
             Err(error) => {
                 Self::failed(NotConnected { is_retryable: error.is_retryable(), error: error.into() })

@@ -1,17 +1,13 @@
 //! [`TimeLimit`]: `status` ends in about two seconds, also if agents are silent, because health checks call it.
 //!
-//! All rounds of a survey share that time. A cluster with long timeouts or slow links gets more.
+//! All rounds of a survey share that time. A cluster with long timeouts or slow links gets more, and so does a
+//! process that is [held up](Stopwatch).
 
-use std::{pin::pin, time::Duration};
+use std::time::Duration;
 
-use leasehold::{
-    Client,
-    errors::ReadError,
-    http::json,
-    time::{Clock as _, Moment, SystemClock},
-};
+use leasehold::{Client, errors::ReadError, http::json};
 
-use crate::runtime;
+use super::stopwatch::Stopwatch;
 
 /// The time for a whole survey.
 pub(super) const STATUS_TIMEOUT: Duration = Duration::from_millis(1_800);
@@ -24,13 +20,13 @@ const ROUND_TRIPS: u32 = 5;
 #[derive(Clone, Copy)]
 pub(super) struct TimeLimit<'a> {
     pub(super) client: &'a Client,
-    pub(super) start: Moment,
+    pub(super) stopwatch: &'a Stopwatch,
 }
 
 impl TimeLimit<'_> {
     /// The time for the next round. It is never zero, so that a silent agent doesn't make those of later rounds look silent.
     pub(super) fn remaining(self) -> Duration {
-        let used = SystemClock.now().since(self.start);
+        let used = self.stopwatch.elapsed();
         self.total().saturating_sub(used).max(self.client.timing().election_timeout_min)
     }
 
@@ -42,16 +38,9 @@ impl TimeLimit<'_> {
     /// The same, with this much time even if less remains.
     pub(super) async fn wait_at_least<T>(self, span: Duration, answer: impl Future<Output = T>) -> Option<T> {
         let within = self.remaining().max(span);
-        let start = SystemClock.now();
-        let mut answer = pin!(answer);
 
         // The client may measure a slow link only while it connects over it. So the limit can grow during the wait.
-        loop {
-            let left = (within + self.time_on_links()).checked_sub(SystemClock.now().since(start))?;
-            if let Some(answer) = runtime::timeout(left, answer.as_mut()).await {
-                return Some(answer);
-            }
-        }
+        self.stopwatch.timeout(|| within + self.time_on_links(), answer).await
     }
 
     /// The error for an agent whose answer hasn't come in time.

@@ -468,9 +468,7 @@ impl RaftLogStorage<Types> for Log {
             let mut cache = self.write();
             let count = (log_id.index + 1).saturating_sub(cache.first_index());
             let count = usize::try_from(count).unwrap_or(usize::MAX).min(cache.entries.len());
-            for _ in 0..count {
-                cache.entries.pop_front();
-            }
+            cache.entries.remove_oldest(count);
             cache.first += count as u64;
             cache.decoded.retain(|entry| entry.index() > log_id.index);
             cache.purged = Some(log_id);

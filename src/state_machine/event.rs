@@ -131,6 +131,7 @@ impl Event {
     }
 
     /// The approximate size in memory, in bytes.
+    #[inline]
     pub(crate) fn size(&self) -> usize {
         const FIXED: usize = 256;
         let variable = match self {

@@ -5,7 +5,7 @@
 //!
 //! So old log entries, the events for watches and the history stay in memory as bytes, in blocks that are used again.
 
-use std::{collections::VecDeque, ops::Range};
+use std::{collections::VecDeque, mem, ops::Range};
 
 /// A larger record has a block of its own.
 const BLOCK_BYTES: usize = 16 * 1024;
@@ -31,6 +31,14 @@ struct Record<H> {
     start: u32,
 }
 
+impl<H> Record<H> {
+    fn bytes<'a>(&self, block: &'a [u8], next: Option<&Self>) -> &'a [u8] {
+        let end =
+            next.filter(|next| next.block == self.block).map_or(block.len(), |next| next.start as usize);
+        &block[self.start as usize..end]
+    }
+}
+
 impl<H> Default for RecordQueue<H> {
     fn default() -> Self {
         Self { records: VecDeque::new(), blocks: VecDeque::new(), first_block: 0, spare_blocks: Vec::new() }
@@ -43,12 +51,11 @@ impl<H> RecordQueue<H> {
     }
 
     /// The record with this many older ones.
+    #[inline]
     pub(crate) fn get(&self, position: usize) -> Option<(&H, &[u8])> {
         let record = self.records.get(position)?;
         let block = &self.blocks[record.block.wrapping_sub(self.first_block) as usize];
-        let next = self.records.get(position + 1).filter(|next| next.block == record.block);
-        let end = next.map_or(block.len(), |next| next.start as usize);
-        Some((&record.header, &block[record.start as usize..end]))
+        Some((&record.header, record.bytes(block, self.records.get(position + 1))))
     }
 
     /// The records at these positions, the oldest first.
@@ -71,20 +78,19 @@ impl<H> RecordQueue<H> {
     }
 
     /// Adds one record with the bytes of these parts.
+    #[inline]
     pub(crate) fn push_joined<const N: usize>(&mut self, header: H, parts: [&[u8]; N]) {
         let (block, start) = self.store(parts);
         self.records.push_back(Record { header, block, start });
     }
 
     /// Appends the bytes of a record to the blocks. Returns the number of its block, and its start there.
+    #[inline]
     fn store<const N: usize>(&mut self, parts: [&[u8]; N]) -> (u32, u32) {
         let len: usize = parts.iter().map(|part| part.len()).sum();
         let block = match self.blocks.back_mut().filter(|block| block.len() + len <= BLOCK_BYTES) {
             Some(block) => block,
-            None => {
-                let spare = if len <= BLOCK_BYTES { self.spare_blocks.pop() } else { None };
-                self.blocks.push_back_mut(spare.unwrap_or_else(|| Vec::with_capacity(len.max(BLOCK_BYTES))))
-            }
+            None => self.add_block(len),
         };
 
         let start = block.len() as u32;
@@ -95,15 +101,22 @@ impl<H> RecordQueue<H> {
         (self.first_block.wrapping_add(self.blocks.len() as u32 - 1), start)
     }
 
-    /// Removes the oldest record, and returns its header.
-    pub(crate) fn pop_front(&mut self) -> Option<H> {
-        let record = self.records.pop_front()?;
-        if self.records.front().is_none_or(|next| next.block != record.block) {
-            let block = self.blocks.pop_front();
+    /// Adds an empty block with room for this many bytes.
+    #[cold]
+    fn add_block(&mut self, len: usize) -> &mut Vec<u8> {
+        let spare = if len <= BLOCK_BYTES { self.spare_blocks.pop() } else { None };
+        self.blocks.push_back_mut(spare.unwrap_or_else(|| Vec::with_capacity(len.max(BLOCK_BYTES))))
+    }
+
+    /// Removes this many of the oldest records. The queue must have them.
+    pub(crate) fn remove_oldest(&mut self, count: usize) {
+        self.records.drain(..count);
+        while self.records.front().is_none_or(|oldest| oldest.block != self.first_block)
+            && let Some(block) = self.blocks.pop_front()
+        {
             self.keep_spare(block);
             self.first_block = self.first_block.wrapping_add(1);
         }
-        Some(record.header)
     }
 
     /// Removes the newest records, until this many are left.
@@ -119,37 +132,42 @@ impl<H> RecordQueue<H> {
         }
     }
 
-    /// Keeps the records whose positions meet the condition. It needs no room for a copy of them.
-    pub(crate) fn retain(&mut self, is_kept: impl Fn(usize) -> bool) {
-        let mut records = std::mem::take(&mut self.records);
-        let list = records.make_contiguous();
+    /// Keeps the records whose positions are marked. It needs no room for a copy of them.
+    pub(crate) fn retain(&mut self, is_kept: &[bool]) {
+        let Some(last_removed) = is_kept.iter().rposition(|is_kept| !is_kept) else { return };
+        let (mut records, mut blocks) = (mem::take(&mut self.records), mem::take(&mut self.blocks));
+        let (list, block_count) = (records.make_contiguous(), blocks.len());
 
         // The kept records move to the front of the list. Their bytes move to new blocks, for which each old one is used again.
         let (mut position, mut kept) = (0, 0);
-        for block in std::mem::take(&mut self.blocks) {
+        while position <= last_removed
+            && let Some(block) = blocks.pop_front()
+        {
             let number = list[position].block;
             while position < list.len() && list[position].block == number {
-                if is_kept(position) {
-                    let next = list.get(position + 1).filter(|next| next.block == number);
-                    let end = next.map_or(block.len(), |next| next.start as usize);
-                    let record = &mut list[position];
-                    (record.block, record.start) = self.store([&block[record.start as usize..end]]);
+                if is_kept[position] {
+                    let place = self.store([list[position].bytes(&block, list.get(position + 1))]);
+                    (list[position].block, list[position].start) = place;
                     list.swap(kept, position);
                     kept += 1;
                 }
                 position += 1;
             }
-            self.keep_spare(Some(block));
+            self.keep_spare(block);
         }
 
-        records.truncate(kept);
+        // The later blocks have lost no record. They keep their numbers, so the new ones get the numbers before those.
+        self.blocks.append(&mut blocks);
+        let shift = (block_count as u32).wrapping_sub(self.blocks.len() as u32);
+        self.first_block = self.first_block.wrapping_add(shift);
+        list[..kept].iter_mut().for_each(|record| record.block = record.block.wrapping_add(shift));
+
+        records.drain(kept..position);
         self.records = records;
     }
 
-    fn keep_spare(&mut self, block: Option<Vec<u8>>) {
-        if let Some(mut block) = block.filter(|block| block.len() <= BLOCK_BYTES)
-            && self.spare_blocks.len() < SPARE_BLOCKS_MAX
-        {
+    fn keep_spare(&mut self, mut block: Vec<u8>) {
+        if block.len() <= BLOCK_BYTES && self.spare_blocks.len() < SPARE_BLOCKS_MAX {
             block.clear();
             self.spare_blocks.push(block);
         }
@@ -187,18 +205,18 @@ mod tests {
     #[derive(Debug, Clone)]
     enum Step {
         Push(usize),
-        Pop,
+        RemoveOldest(usize),
         Truncate(usize),
-        RemoveEvery(usize),
+        RemoveEvery { nth: usize, before: usize },
     }
 
     fn step() -> impl Strategy<Value = Step> {
         prop_oneof![
             8 => prop_oneof![0..3_usize, 0..BLOCK_BYTES / 2].prop_map(Step::Push),
             1 => (BLOCK_BYTES - 1..BLOCK_BYTES + 2).prop_map(Step::Push),
-            3 => Just(Step::Pop),
+            2 => (0..4_usize).prop_map(Step::RemoveOldest),
             1 => (0..30_usize).prop_map(Step::Truncate),
-            1 => (1..5_usize).prop_map(Step::RemoveEvery),
+            1 => (1..5_usize, 0..30_usize).prop_map(|(nth, before)| Step::RemoveEvery { nth, before }),
         ]
     }
 
@@ -216,14 +234,18 @@ mod tests {
                         list.push_back((number, vec![number as u8; len]));
                         queue.push_back(number, &vec![number as u8; len]);
                     }
-                    Step::Pop => prop_assert_eq!(queue.pop_front(), list.pop_front().map(|(header, _)| header)),
+                    Step::RemoveOldest(count) => {
+                        queue.remove_oldest(count.min(list.len()));
+                        list.drain(..count.min(list.len()));
+                    }
                     Step::Truncate(len) => {
                         list.truncate(len);
                         queue.truncate(len);
                     }
-                    Step::RemoveEvery(nth) => {
-                        list = list.into_iter().enumerate().filter(|(at, _)| at % nth > 0).map(|(_, record)| record).collect();
-                        queue.retain(|at| at % nth > 0);
+                    Step::RemoveEvery { nth, before } => {
+                        let is_kept = Vec::from_iter((0..list.len()).map(|at| at % nth > 0 || at >= before));
+                        list = list.into_iter().zip(&is_kept).filter(|(_, is_kept)| **is_kept).map(|(record, _)| record).collect();
+                        queue.retain(&is_kept);
                     }
                 }
                 prop_assert!(queue.range(0..queue.len()).eq(list.iter().map(|(header, bytes)| (header, &bytes[..]))));

@@ -60,17 +60,31 @@ pub(super) enum EventClass {
     NotInLog,
 }
 
-/// Which events stay when there is no room for all: the first rank before the others.
+/// Which names with a lost lease stay when there is no room for all: the first rank before the other.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Rank {
-    /// Its name has lost a lease, and was used again, as by the successor of a writer.
+    /// It was used again, as by the successor of a writer.
     LossInUse,
-    /// The last event of its name is a loss. Tasks that leave their leases to expire have many of these.
+    /// Its last event is a loss. Tasks that leave their leases to expire have many of these.
     LossAtEnd,
-    Routine,
-    /// It is not among the latest events of its name.
-    Surplus,
 }
+
+struct RankedEvent {
+    rank: Rank,
+    position: usize,
+    size: usize,
+}
+
+/// The events that stay before all others, and those that never do.
+struct Ranking {
+    /// The latest events of the names with a loss: by rank, and then the latest first.
+    with_loss: Vec<RankedEvent>,
+    /// For each position, whether the event is not among the latest of its name.
+    is_surplus: Vec<bool>,
+}
+
+// A group's count has eight bits.
+const _: () = assert!(HISTORY_EVENTS_PER_NAME < u8::MAX as usize);
 
 /// One of the [`HistoryEvents`].
 pub(super) struct HistoryEvent<'a> {
@@ -137,6 +151,7 @@ impl HistoryEvents {
         self.size += usize::from(summary.size);
     }
 
+    #[inline]
     pub(super) fn push_plain(&mut self, event: PlainEvent, origin: EventOrigin, texts: &[u8]) {
         let summary = EventSummary {
             unix_ms: origin.wall_unix_ms.try_into().unwrap_or(0),
@@ -169,77 +184,82 @@ impl HistoryEvents {
         if self.size <= HISTORY_BYTES_MAX {
             return false;
         }
-        let ranks = self.ranks();
+        let Ranking { with_loss, is_surplus } = self.rank();
+        let (mut is_kept, mut size) = (vec![false; self.len()], 0);
 
         // Losses get at most half of the room, so that old ones never hide what happens now.
-        let (mut is_kept, mut size) = (vec![false; self.len()], 0);
-        for (rank_max, size_max) in [
-            (Rank::LossInUse, HISTORY_BYTES_MAX / 4),
-            (Rank::LossAtEnd, HISTORY_BYTES_MAX / 4),
-            (Rank::Routine, HISTORY_BYTES_MAX / 2),
-        ] {
-            for (summary, (is_kept, rank)) in self.events.headers().zip(is_kept.iter_mut().zip(&ranks)).rev()
-            {
-                if *is_kept || *rank > rank_max {
-                    continue;
-                }
-                let larger = size + usize::from(summary.size);
-                if larger > size_max {
-                    break;
-                }
-                (*is_kept, size) = (true, larger);
+        for event in with_loss {
+            if size + event.size > HISTORY_BYTES_MAX / 4 {
+                break;
             }
+            (is_kept[event.position], size) = (true, size + event.size);
         }
 
-        for (summary, _) in self.events.headers().zip(&is_kept).filter(|(_, is_kept)| !**is_kept) {
+        // The latest of all events get the rest.
+        let mut has_room = true;
+        for (position, summary) in self.events.headers().enumerate().rev() {
+            if is_kept[position] {
+                continue;
+            }
+            if has_room && !is_surplus[position] {
+                let larger = size + usize::from(summary.size);
+                has_room = larger <= HISTORY_BYTES_MAX / 2;
+                if has_room {
+                    (is_kept[position], size) = (true, larger);
+                    continue;
+                }
+            }
+
             if summary.is_subtree {
                 gaps.add_for_all(summary.unix_ms);
             } else {
                 gaps.add(group_of(summary.name_hash), summary.unix_ms);
             }
         }
-        self.events.retain(|position| is_kept[position]);
+
+        self.events.retain(&is_kept);
         self.size = size;
         true
     }
 
-    /// The rank of each event. Names are known by their hashes, which are quicker to compare. Two names with one hash share their room.
+    /// Names are known by their hashes, which are quicker to compare. Two names with one hash share their room.
     #[expect(clippy::disallowed_types, reason = "nothing depends on the order of the names")]
-    fn ranks(&self) -> Vec<Rank> {
+    fn rank(&self) -> Ranking {
         let is_loss = |summary: &EventSummary| summary.class == EventClass::Loss;
-        let group = |hash: u32| usize::from(group_of(hash));
+        let group = |summary: &EventSummary| usize::from(group_of(summary.name_hash));
 
         // Names are counted one by one only in the groups with many events or a loss. A count for each would take much memory.
-        let mut counts = vec![0_usize; NAME_GROUPS.into()];
-        let mut has_loss = vec![false; NAME_GROUPS.into()];
-        for summary in self.events.headers() {
-            counts[group(summary.name_hash)] += 1;
-            has_loss[group(summary.name_hash)] |= is_loss(summary);
-        }
+        let mut counts = [0_u8; NAME_GROUPS as usize];
+        self.events.headers().for_each(|summary| {
+            let count = &mut counts[group(summary)];
+            *count = if is_loss(summary) { u8::MAX } else { count.saturating_add(1) };
+        });
+        let is_counted =
+            |(_, summary): &(_, &EventSummary)| usize::from(counts[group(summary)]) > HISTORY_EVENTS_PER_NAME;
+        let counted = || self.events.headers().enumerate().rev().filter(is_counted);
 
         // From the latest event back: the number of events of each name so far, and the rank that its losses give it.
-        let mut names = std::collections::HashMap::<u32, (usize, Rank), RandomState>::default();
-        let mut ranks = vec![Rank::Routine; self.len()];
-        for (summary, rank) in self.events.headers().zip(&mut ranks).rev() {
-            let hash = summary.name_hash;
-            if counts[group(hash)] <= HISTORY_EVENTS_PER_NAME && !has_loss[group(hash)] {
-                continue;
-            }
-            let (count, rank_of_name) = names.entry(hash).or_insert((0, Rank::Routine));
+        let mut names = std::collections::HashMap::<u32, (usize, Option<Rank>), RandomState>::default();
+        let (mut is_surplus, mut has_loss) = (vec![false; self.len()], false);
+        counted().for_each(|(position, summary)| {
+            let (count, rank) = names.entry(summary.name_hash).or_default();
             *count += 1;
             if *count > HISTORY_EVENTS_PER_NAME {
-                *rank = Rank::Surplus;
+                is_surplus[position] = true;
             } else if is_loss(summary) {
-                *rank_of_name = if *count == 1 { Rank::LossAtEnd } else { Rank::LossInUse };
+                (*rank, has_loss) = (Some(if *count == 1 { Rank::LossAtEnd } else { Rank::LossInUse }), true);
             }
-        }
+        });
 
-        for (summary, rank) in self.events.headers().zip(&mut ranks) {
-            if *rank != Rank::Surplus && has_loss[group(summary.name_hash)] {
-                *rank = names[&summary.name_hash].1;
+        let mut with_loss = Vec::new();
+        if has_loss {
+            for (position, summary) in counted().filter(|(position, _)| !is_surplus[*position]) {
+                let ranked = |rank| RankedEvent { rank, position, size: summary.size.into() };
+                with_loss.extend(names[&summary.name_hash].1.map(ranked));
             }
+            with_loss.sort_by_key(|event| event.rank);
         }
-        ranks
+        Ranking { with_loss, is_surplus }
     }
 }
 

@@ -38,6 +38,7 @@ impl HistoryGaps {
     }
 
     /// An event of a name in this group is missing.
+    #[inline]
     pub(super) fn add(&mut self, group: u16, unix_ms: i64) {
         self.of_groups.resize(NAME_GROUPS.into(), 0);
         let latest = &mut self.of_groups[usize::from(group)];

@@ -137,19 +137,26 @@ impl RecentEvents {
 
     /// Makes room for this many events before they are added, because one more than the limit would double the capacity.
     fn remove_oldest(&mut self, new_events: usize) {
-        loop {
-            let is_full =
-                self.events.len() + new_events > WATCH_BACKLOG_MAX || self.bytes > WATCH_BACKLOG_BYTES;
-            let must_leave = is_full && self.events.len() > self.untaken || self.bytes > BYTES_MAX;
-            let Some(oldest) = must_leave.then(|| self.events.pop_front()).flatten() else { return };
-            self.bytes -= oldest.size as usize;
-            if self.untaken > self.events.len() {
-                self.untaken = self.events.len();
-                self.skipped_up_to = self.skipped_up_to.max(oldest.origin.index);
+        let (mut left, mut bytes) = (self.events.len(), self.bytes);
+        let mut last_index = None;
+        for oldest in self.events.headers() {
+            let is_full = left + new_events > WATCH_BACKLOG_MAX || bytes > WATCH_BACKLOG_BYTES;
+            let must_leave = is_full && left > self.untaken || bytes > BYTES_MAX;
+            if !must_leave {
+                break;
             }
-            // A command that has lost an event is not read any more.
-            self.complete_after = self.complete_after.max(oldest.origin.index);
+            (left, bytes, last_index) = (left - 1, bytes - oldest.size as usize, Some(oldest.origin.index));
         }
+        let Some(last_index) = last_index else { return };
+
+        self.events.remove_oldest(self.events.len() - left);
+        self.bytes = bytes;
+        if self.untaken > left {
+            self.untaken = left;
+            self.skipped_up_to = self.skipped_up_to.max(last_index);
+        }
+        // A command that has lost an event is not read any more.
+        self.complete_after = self.complete_after.max(last_index);
     }
 
     /// A snapshot has taken the place of the entries up to this index.

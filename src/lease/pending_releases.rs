@@ -73,7 +73,7 @@ impl PendingReleases {
 impl PendingRelease {
     pub(super) fn begin(context: &Arc<LeaseContext>, name: Option<&Name>, id: LeaseId) -> Self {
         let key = key(name, id);
-        context.renewer.pending_releases.lock().get_or_insert_default(key);
+        context.renewer.pending_releases.lock().get_or_insert_with(key, || None);
         Self { context: context.clone(), name: name.cloned(), key }
     }
 

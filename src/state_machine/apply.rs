@@ -293,9 +293,9 @@ impl LeaseTable {
         exit_code: Option<i32>,
     ) -> Option<Ticket> {
         let lease = self.take_from(name, |state| state.holders.remove(token))?;
-        let has_expired = reason == EndReason::Expired;
+        let has_expired = matches!(reason, EndReason::Expired);
         let has_lock_delay = has_expired && lease.options.lock_delay_ms > 0;
-        let was_used = reason != EndReason::Cancelled;
+        let was_used = !matches!(reason, EndReason::Cancelled);
         let exit_code = exit_code.filter(|_| lease.options.period_ms > 0);
         self.usage.remove(name, &lease.owner, lease.extra_bytes());
         self.note_ended(ctx, name, &lease, (reason, exit_code), None);

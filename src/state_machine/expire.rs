@@ -4,10 +4,7 @@
 //! safe), and proposes `Expire` for everything that was not renewed in time. `queue.rs` decides which waiter
 //! gets the name next.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     EndReason, Event, ExpiryCause, FinalState, LeaseLocation, LeaseRecord, LeaseTable, LockDelay, Outcome,
@@ -131,7 +128,7 @@ impl LeaseTable {
             delay_ms,
         });
         let started_at_index = ctx.index;
-        Arc::make_mut(self.names.get_or_insert_default(name.clone())).lock_delay =
+        self.enter_name(name).lock_delay =
             Some(Box::new(LockDelay { lease_id, owner, token, delay_ms, started_at_index, key, revocation }));
     }
 

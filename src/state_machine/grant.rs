@@ -1,7 +1,5 @@
 //! Grants a lease, and gives it its fencing token. Each grant of the cluster has a larger token than the last one (rule L2).
 
-use std::sync::Arc;
-
 use super::{Event, LeaseLocation, LeaseRecord, LeaseTable, apply::ApplyContext, queue::Waiter};
 use crate::types::{Name, NameSet, Token};
 
@@ -30,7 +28,7 @@ impl LeaseTable {
             self.running_jobs.insert(name.clone(), ());
         }
         self.locations.insert(lease.lease_id, LeaseLocation::Holder(name.clone(), token));
-        Arc::make_mut(self.names.get_or_insert_default(name.clone())).holders.insert(lease);
+        self.enter_name(name).holders.insert(lease);
         Some(token)
     }
 

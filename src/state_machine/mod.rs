@@ -162,7 +162,7 @@ pub(crate) use self::{rare_options::RareOptions, slots::AHEAD_MS_MAX};
 use crate::types::{
     AgentName, LeaseId, Mode, Name, Token,
     generational_map::{GenerationalMap, GenerationalTree},
-    limits::{ENDED_IDS_MAX, LEASES_MAX, RUNS_MAX, WAITERS_PER_NAME_MAX},
+    limits::{ACQUIRES_IN_FLIGHT_MAX, ENDED_IDS_MAX, LEASES_MAX, RUNS_MAX, WAITERS_PER_NAME_MAX},
 };
 
 /// The format version from which a lock delay exempts nobody. Before, it admitted the last holder. But the table knows that
@@ -183,6 +183,8 @@ pub(crate) struct LeaseTable {
     /// Every name with a plain holder, a lock delay or a plain waiter. A [`TableSnapshot`] shares the values: use
     /// [`Arc::make_mut`] to change one.
     names: GenerationalTree<Name, Arc<NameState>>,
+    /// Values that have left `names`, for new names. The allocator is slow to reuse memory that a whole batch has freed.
+    spare_states: Vec<Arc<NameState>>,
     /// The keys of `names` that have a queue.
     queued_names: BTreeMap<Name, ()>,
     sets: Sets,
@@ -293,12 +295,21 @@ impl Default for TableLimits {
 }
 
 impl LeaseTable {
+    /// The state of a name, which enters the table if it is new. The caller must put something into it.
+    fn enter_name(&mut self, name: &Name) -> &mut NameState {
+        let new = || self.spare_states.pop().unwrap_or_default();
+        Arc::make_mut(self.names.get_or_insert_with(name.clone(), new))
+    }
+
     /// Takes a lease, a waiter or the lock delay from a name. A name that has nothing left leaves the table.
     fn take_from<T>(&mut self, name: &Name, take: impl FnOnce(&mut NameState) -> Option<T>) -> Option<T> {
-        let state = self.names.get_mut(name)?;
-        let taken = take(Arc::make_mut(state));
-        if state.is_unused() {
-            self.names.remove(name);
+        let mut taken = None;
+        let unused = self.names.remove_if(name, |state| {
+            taken = take(Arc::make_mut(state));
+            state.is_unused()
+        });
+        if let Some(state) = unused.filter(|_| self.spare_states.len() < ACQUIRES_IN_FLIGHT_MAX) {
+            self.spare_states.push(state);
         }
         taken
     }

@@ -243,7 +243,7 @@ impl LeaseTable {
         self.waiter_count += 1;
         self.by_ttl.insert(waiter.ttl_ms, id);
         self.index_program(|index| index.add_waiter(&waiter));
-        let queue = &mut Arc::make_mut(self.names.get_or_insert_default(name.clone())).queue;
+        let queue = &mut self.enter_name(&name).queue;
         let ticket = queue.push(waiter);
         if queue.len() == 1 {
             self.queued_names.insert(name.clone(), ());

@@ -123,17 +123,20 @@ impl<K: Ord + Hash + Clone, V, Old: OrderedMap<K, V>> GenerationalMap<K, V, Old>
         }
     }
 
-    pub(crate) fn get_or_insert_default(&mut self, key: K) -> &mut V
-    where
-        V: Default,
-    {
+    pub(crate) fn get_or_insert_with(&mut self, key: K, new: impl FnOnce() -> V) -> &mut V {
         self.make_room_for(&key);
         match self.young.entry(key) {
             Entry::Occupied(young) => young.into_mut(),
-            Entry::Vacant(vacant) => {
-                self.old.get_mut(vacant.key()).unwrap_or_else(|| vacant.insert(V::default()))
-            }
+            Entry::Vacant(vacant) => self.old.get_mut(vacant.key()).unwrap_or_else(|| vacant.insert(new())),
         }
+    }
+
+    /// Changes the value of a key. If `change` returns true, removes the key, and returns its value.
+    pub(crate) fn remove_if(&mut self, key: &K, change: impl FnOnce(&mut V) -> bool) -> Option<V> {
+        if let Entry::Occupied(mut young) = self.young.entry(key.clone()) {
+            return change(young.get_mut()).then(|| young.remove());
+        }
+        if change(self.old.get_mut(key)?) { self.old.remove(key) } else { None }
     }
 
     /// Removes a key, and returns its value.
@@ -306,8 +309,13 @@ mod tests {
 
                 match operation {
                     0..4 => prop_assert_eq!(map.insert(key, value), expected.insert(key, value)),
-                    4..6 => prop_assert_eq!(map.get_or_insert_default(key), expected.entry(key).or_default()),
-                    6..10 => prop_assert_eq!(map.remove(&key), expected.remove(&key)),
+                    4..6 => prop_assert_eq!(map.get_or_insert_with(key, || value), expected.entry(key).or_insert(value)),
+                    6..8 => {
+                        let change = |old: &mut u32| { *old ^= value; old.is_multiple_of(2) };
+                        let removed = expected.extract_if(key..=key, |_, old| change(old)).next();
+                        prop_assert_eq!(map.remove_if(&key, change), removed.map(|(_, value)| value));
+                    }
+                    8..10 => prop_assert_eq!(map.remove(&key), expected.remove(&key)),
                     10 => prop_assert_eq!(map.promote().insert(key, value), expected.insert(key, value)),
                     _ => {
                         expected.retain(|key, _| Some(*key) != first);

@@ -8,9 +8,10 @@
 
 use std::collections::BTreeMap;
 
+use super::ConsensusError;
 use crate::{
     config::Quotas,
-    state_machine::{Acquire, LeaseIdState, LeaseTable},
+    state_machine::{Acquire, Entry, LeaseIdState, LeaseTable},
     types::{AgentName, limits::METADATA_BYTES_MAX, user},
 };
 
@@ -21,22 +22,82 @@ pub(super) struct PendingAcquires {
     total: usize,
 }
 
+/// Consecutive acquires of one agent. The table is asked only once for what that agent has.
+pub(super) struct AgentRun {
+    agent: AgentName,
+    /// The number of names that count.
+    names: usize,
+}
+
+/// What the acquires of one request are checked against.
+///
+/// A node that is not ready to lead ignores the agent's leases in its table. They may have been released, and the
+/// leader checks them anyway.
+#[derive(Clone, Copy)]
+pub(super) struct QuotaCheck<'a> {
+    pub(super) table: &'a LeaseTable,
+    pub(super) is_ready: bool,
+    pub(super) quotas: &'a Quotas,
+}
+
 impl PendingAcquires {
-    /// Checks the quotas and counts an acquire, until [`remove`](Self::remove). Returns `Ok(false)` if the lease id
-    /// is known. Then the acquire doesn't count.
-    ///
-    /// A node that is not ready to lead ignores the agent's leases in its table. They may have been released, and the
-    /// leader checks them anyway.
+    /// Checks the quotas, and replaces each acquire that exceeds one by its refusal. The others count until the returned runs are
+    /// [removed](Self::remove), unless their lease ids are known.
+    pub(super) fn add<E: From<ConsensusError>>(
+        &mut self,
+        commands: &mut [Result<Entry, E>],
+        check: QuotaCheck<'_>,
+    ) -> Vec<AgentRun> {
+        let mut runs = Vec::new();
+        for commands in commands.chunk_by_mut(|one, next| agent_of(one) == agent_of(next)) {
+            let Some(agent) = agent_of(&commands[0]).cloned() else { continue };
+            let in_table = if check.is_ready { check.table.count_of_agent(&agent) } else { 0 };
+            let pending = self.by_agent.entry(agent.clone()).or_default();
+
+            let mut names = 0;
+            for command in commands {
+                let Some(acquire) = acquire_of(command) else { continue };
+                match check.count(acquire, in_table + *pending + names, self.total + names) {
+                    Ok(more) => names += more,
+                    Err(quota) => *command = Err(ConsensusError::Refused(quota).into()),
+                }
+            }
+
+            *pending += names;
+            self.total += names;
+            runs.push(AgentRun { agent, names });
+        }
+        runs
+    }
+
+    /// Removes acquires that have their responses, or were given up.
+    pub(super) fn remove(&mut self, AgentRun { agent, names }: &AgentRun) {
+        if let Some(count) = self.by_agent.get_mut(agent) {
+            *count -= names;
+            if *count == 0 {
+                self.by_agent.remove(agent);
+            }
+        }
+        self.total -= names;
+    }
+}
+
+fn acquire_of<E>(command: &Result<Entry, E>) -> Option<&Acquire> {
+    command.as_ref().ok()?.command.acquire()
+}
+
+fn agent_of<E>(command: &Result<Entry, E>) -> Option<&AgentName> {
+    Some(&acquire_of(command)?.owner.agent)
+}
+
+impl QuotaCheck<'_> {
+    /// The names that an acquire adds: none if its lease id is known. Its agent has `of_agent` names so far, and the acquires
+    /// without a response have `pending` together.
     ///
     /// # Errors
     /// The quota that is used up, and what to do.
-    pub(super) fn add(
-        &mut self,
-        acquire: &Acquire,
-        table: &LeaseTable,
-        is_ready: bool,
-        quotas: &Quotas,
-    ) -> Result<bool, String> {
+    fn count(self, acquire: &Acquire, of_agent: usize, pending: usize) -> Result<usize, String> {
+        let Self { table, is_ready, quotas } = self;
         let is_known = !matches!(table.state(&acquire.lease_id), LeaseIdState::Unknown);
         // This limit applies to retries as well, because an entry that is larger than a frame would stop replication.
         let metadata_bytes = if is_known { METADATA_BYTES_MAX } else { quotas.metadata_bytes };
@@ -47,15 +108,13 @@ impl PendingAcquires {
             ));
         }
         if is_known {
-            return Ok(false);
+            return Ok(0);
         }
         let (agent, names) = (&acquire.owner.agent, acquire.names().count());
         let advice = || match names {
             1 => "release some".to_owned(),
             _ => format!("each of the request's {names} names counts, so release some, or ask for fewer"),
         };
-        let in_table = if is_ready { table.count_of_agent(agent) } else { 0 };
-        let of_agent = in_table + self.by_agent.get(agent).unwrap_or(&0);
         if of_agent + names > quotas.leases_per_agent {
             return Err(format!(
                 "{} has {of_agent} leases and waiters, and the quota `leases_per_agent` is {}; {}",
@@ -64,7 +123,7 @@ impl PendingAcquires {
                 advice()
             ));
         }
-        let total = table.name_count() + self.total;
+        let total = table.name_count() + pending;
         if total + names > quotas.leases {
             return Err(format!(
                 "the cluster has {total} leases and waiters, and the quota `leases` is {}; {}",
@@ -84,23 +143,7 @@ impl PendingAcquires {
         if is_ready && let Some(refusal) = table.memory_refusal(acquire) {
             return Err(refusal);
         }
-        match self.by_agent.get_mut(agent) {
-            Some(count) => *count += names,
-            None => drop(self.by_agent.insert(agent.clone(), names)),
-        }
-        self.total += names;
-        Ok(true)
-    }
-
-    /// Removes an acquire that has its response, or was given up.
-    pub(super) fn remove(&mut self, agent: &AgentName, names: usize) {
-        if let Some(count) = self.by_agent.get_mut(agent) {
-            *count -= names;
-            if *count == 0 {
-                self.by_agent.remove(agent);
-            }
-        }
-        self.total -= names;
+        Ok(names)
     }
 }
 
@@ -111,12 +154,40 @@ mod tests {
     use super::*;
     use crate::{
         Token,
-        state_machine::{AcquireParams, Command, Entry},
+        state_machine::{AcquireParams, Command},
         types::{LeaseId, NodeId},
     };
 
     fn acquire(id: u128, agent: &str, name: &str) -> Acquire {
         Acquire::sample(name, id, agent)
+    }
+
+    impl PendingAcquires {
+        /// Adds the acquires as one request. Returns the refusal of each.
+        fn add_all(
+            &mut self,
+            acquires: &[Acquire],
+            check: QuotaCheck<'_>,
+        ) -> (Vec<AgentRun>, Vec<Option<String>>) {
+            let entry =
+                |acquire: &Acquire| Entry { wall_unix_ms: 0, command: Command::Acquire(acquire.clone()) };
+            let mut commands = Vec::from_iter(acquires.iter().map(entry).map(Ok::<_, ConsensusError>));
+            let runs = self.add(&mut commands, check);
+            (runs, commands.into_iter().map(|command| Some(command.err()?.to_string())).collect())
+        }
+
+        /// Returns whether it counts.
+        fn add_one(
+            &mut self,
+            acquire: &Acquire,
+            table: &LeaseTable,
+            is_ready: bool,
+            quotas: &Quotas,
+        ) -> Result<bool, String> {
+            let (runs, mut refusals) =
+                self.add_all(std::slice::from_ref(acquire), QuotaCheck { table, is_ready, quotas });
+            refusals.remove(0).map_or(Ok(runs[0].names > 0), Err)
+        }
     }
 
     /// A table after these acquires.
@@ -162,15 +233,36 @@ mod tests {
         let quotas = Quotas { leases_per_agent: 2, ..Quotas::default() };
         let (table, mut pending) = (table_with(&[acquire(1, "a", "one")]), PendingAcquires::default());
         let add = |pending: &mut PendingAcquires, id, agent| {
-            pending.add(&acquire(id, agent, "one"), &table, true, &quotas)
+            pending.add_one(&acquire(id, agent, "one"), &table, true, &quotas)
         };
         assert_eq!(add(&mut pending, 2, "a"), Ok(true));
         let error = add(&mut pending, 3, "a").unwrap_err();
         assert!(error.contains("leases_per_agent"), "{error}");
         assert_eq!(add(&mut pending, 4, "b"), Ok(true), "another agent");
         assert_eq!(add(&mut pending, 1, "a"), Ok(false), "a retry");
-        pending.remove(&AgentName::new("a").unwrap(), 1);
+        pending.remove(&AgentRun { agent: AgentName::new("a").unwrap(), names: 1 });
         assert_eq!(add(&mut pending, 3, "a"), Ok(true), "after the second acquire was given up");
+    }
+
+    #[test]
+    fn acquires_of_one_request_count_against_each_other() {
+        let quotas = Quotas { leases_per_agent: 3, leases: 6, ..Quotas::default() };
+        let (table, mut pending) = (table_with(&[acquire(1, "a", "one")]), PendingAcquires::default());
+        let agents = ["a", "a", "a", "b", "a", "c", "c", "c"];
+        let acquires = Vec::from_iter((2..).zip(agents).map(|(id, agent)| acquire(id, agent, "two")));
+
+        let (runs, refusals) =
+            pending.add_all(&acquires, QuotaCheck { table: &table, is_ready: true, quotas: &quotas });
+        let quota_of = |refusal: &Option<String>| {
+            refusal.iter().find_map(|text| text.split('`').nth(1)).unwrap_or("").to_owned()
+        };
+        assert_eq!(
+            Vec::from_iter(refusals.iter().map(quota_of)),
+            ["", "", "leases_per_agent", "", "leases_per_agent", "", "", "leases"]
+        );
+
+        runs.iter().for_each(|run| pending.remove(run));
+        assert!(pending.total == 0 && pending.by_agent.is_empty(), "{pending:?}");
     }
 
     #[test]
@@ -178,8 +270,8 @@ mod tests {
         let quotas = Quotas { leases_per_agent: 1, ..Quotas::default() };
         let (table, mut pending) = (table_with(&[acquire(1, "a", "one")]), PendingAcquires::default());
         let second = acquire(2, "a", "two");
-        assert!(pending.add(&second, &table, true, &quotas).is_err());
-        assert_eq!(pending.add(&second, &table, false, &quotas), Ok(true));
+        assert!(pending.add_one(&second, &table, true, &quotas).is_err());
+        assert_eq!(pending.add_one(&second, &table, false, &quotas), Ok(true));
     }
 
     #[test]
@@ -194,15 +286,15 @@ mod tests {
             (Quotas { waiters_per_name: 1, ..default }, "`waiters_per_name`"),
             (Quotas { metadata_bytes: 2, ..default }, "`metadata_bytes`"),
         ] {
-            let error = pending.add(&large, &table, true, &quotas).unwrap_err();
+            let error = pending.add_one(&large, &table, true, &quotas).unwrap_err();
             assert!(error.contains(name), "{error}");
         }
-        assert_eq!(pending.add(&large, &table, true, &default), Ok(true));
+        assert_eq!(pending.add_one(&large, &table, true, &default), Ok(true));
         let known = |metadata| acquire(1, "a", "one").with(|rest| AcquireParams { metadata, ..rest });
         let no_metadata = Quotas { metadata_bytes: 0, ..default };
-        assert_eq!(pending.add(&known(large.metadata.clone()), &table, true, &no_metadata), Ok(false));
+        assert_eq!(pending.add_one(&known(large.metadata.clone()), &table, true, &no_metadata), Ok(false));
         let too_large = known(Bytes::from(vec![0; METADATA_BYTES_MAX + 1]));
-        assert!(pending.add(&too_large, &table, true, &no_metadata).is_err());
+        assert!(pending.add_one(&too_large, &table, true, &no_metadata).is_err());
     }
 
     #[test]
@@ -214,7 +306,7 @@ mod tests {
             table.apply(index, 1, &Entry { wall_unix_ms, command }, &mut Vec::new());
         };
         let check = |table: &LeaseTable, acquire: Acquire| {
-            PendingAcquires::default().add(&acquire, table, true, &Quotas::default())
+            PendingAcquires::default().add_one(&acquire, table, true, &Quotas::default())
         };
         let mut table = table_with(&[1, 2, 3].map(job));
         for id in 1..=3_u8 {

@@ -35,7 +35,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::{
     Consensus, ConsensusError, LeadershipWatch, not_leader,
-    pending_acquires::PendingAcquires,
+    pending_acquires::{AgentRun, PendingAcquires, QuotaCheck},
     proposal::Proposal,
     types::{self, Handle, Types},
     waiting_proposals::WaitingProposals,
@@ -45,10 +45,7 @@ use crate::{
     raft::Replica,
     runtime::{self, Either, Tasks, injected_bug::injected, lock},
     state_machine::{BATCHES_VERSION, Command, Entry, LeaseTable, Outcome},
-    types::{
-        AgentName,
-        limits::{BATCHED_REQUESTS_MAX, ENTRY_BYTES_MAX, PROPOSALS_IN_FLIGHT_MAX},
-    },
+    types::limits::{BATCHED_REQUESTS_MAX, ENTRY_BYTES_MAX, PROPOSALS_IN_FLIGHT_MAX},
 };
 
 /// See the module's documentation.
@@ -234,18 +231,8 @@ impl ProposalQueue {
         let replica = self.replica.read();
         // A leader that has applied an entry of its own term knows every earlier release.
         let is_ready = leadership.is_leader && leadership.term == replica.term();
-        let mut pending = lock(&self.pending_acquires);
-        for command in commands {
-            let Some(acquire) = command.as_ref().ok().and_then(|entry| entry.command.acquire()) else {
-                continue;
-            };
-            match pending.add(acquire, replica.table(), is_ready, &self.quotas) {
-                Ok(true) => guard.counted.push((acquire.owner.agent.clone(), acquire.names().count())),
-                Ok(false) => {}
-                Err(quota) => *command = Err(ConsensusError::Refused(quota).into()),
-            }
-        }
-        drop(pending);
+        let check = QuotaCheck { table: replica.table(), is_ready, quotas: &self.quotas };
+        guard.counted = lock(&self.pending_acquires).add(commands, check);
         guard
     }
 
@@ -443,14 +430,13 @@ fn stopped() -> ConsensusError {
 /// Counts acquires as pending until it is dropped.
 struct PendingAcquireGuard<'a> {
     pending_acquires: &'a Mutex<PendingAcquires>,
-    /// The agent of each, and its number of names.
-    counted: Vec<(AgentName, usize)>,
+    counted: Vec<AgentRun>,
 }
 
 impl Drop for PendingAcquireGuard<'_> {
     fn drop(&mut self) {
         let mut pending = lock(self.pending_acquires);
-        self.counted.iter().for_each(|(agent, names)| pending.remove(agent, *names));
+        self.counted.iter().for_each(|run| pending.remove(run));
     }
 }
 

@@ -128,6 +128,11 @@ impl CancelOnDrop {
         }
     }
 
+    /// The same after the renewer has replaced the request by its lease.
+    pub(super) fn leave_to_lease(mut self) {
+        self.acquisition = None;
+    }
+
     /// Cancels the lease id now. A process can end right after a failed call, and would take the background task with it.
     /// If the cluster doesn't answer, returns the reason, and goes on in the background.
     pub(super) async fn run(mut self, timeout: Duration) -> Option<RequestError> {

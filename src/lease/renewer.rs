@@ -171,6 +171,19 @@ impl RenewalEntry {
         }
     }
 
+    fn reschedule(&mut self, id: LeaseId, schedule: &mut RenewalSchedule, losses: &mut Losses) {
+        if let NextRenewal::Due(due) = self.next {
+            schedule.remove(&id, due);
+        }
+        self.next = match self.next_renewal() {
+            Some((at, ttl)) => NextRenewal::Due(schedule.add(id, at, ttl)),
+            None => NextRenewal::None,
+        };
+        if self.next == NextRenewal::None {
+            losses.observe(&id, self);
+        }
+    }
+
     fn ttl(&self) -> Duration {
         match &self.subject {
             // If the lease was just dropped, that also releases it.
@@ -267,16 +280,7 @@ impl RenewerState {
     /// Puts the next renewal of the entry into the schedule.
     fn reschedule(&mut self, id: LeaseId) {
         let Some(entry) = self.entries.get_mut(&id) else { return };
-        if let NextRenewal::Due(due) = entry.next {
-            self.schedule.remove(&id, due);
-        }
-        entry.next = match entry.next_renewal() {
-            Some((at, ttl)) => NextRenewal::Due(self.schedule.add(id, at, ttl)),
-            None => NextRenewal::None,
-        };
-        if entry.next == NextRenewal::None {
-            self.losses.observe(&id, entry);
-        }
+        entry.reschedule(id, &mut self.schedule, &mut self.losses);
     }
 
     fn remove(&mut self, id: &LeaseId) -> Option<RenewalEntry> {
@@ -355,18 +359,21 @@ impl Renewer {
         self.lock().requested.remove(id);
     }
 
-    fn insert(&self, mut state: MutexGuard<'_, RenewerState>, id: LeaseId, subject: Subject) {
+    fn insert(&self, mut guard: MutexGuard<'_, RenewerState>, id: LeaseId, subject: Subject) {
+        let state = &mut *guard;
         state.remove(&id);
-        let entry = RenewalEntry { subject, next: NextRenewal::None };
+        let mut entry = RenewalEntry { subject, next: NextRenewal::None };
         state.longest_ttl = state.longest_ttl.max(entry.ttl());
         // The warning must come before the kill, also if no renewal is sent because the program hangs.
         if entry.has_watchdog() {
             state.losses.watch_deadline(&id, &entry);
         }
+
+        entry.reschedule(id, &mut state.schedule, &mut state.losses);
+        let is_before_wake = matches!(entry.next, NextRenewal::Due(at) if at < state.wakes_at);
         state.entries.insert(id, entry);
-        state.reschedule(id);
-        if state.schedule.first().is_some_and(|at| at < state.wakes_at) {
-            drop(state);
+        drop(guard);
+        if is_before_wake {
             self.wake.notify_one();
         }
     }

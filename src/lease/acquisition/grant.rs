@@ -99,7 +99,7 @@ impl Acquisition {
     }
 
     /// The lease was granted to a request that was sent at `sent`, and is valid from then on.
-    fn create_lease(&self, grant: Grant, sent: Moment, mut cancel: CancelOnDrop) -> Attempt {
+    fn create_lease(&self, grant: Grant, sent: Moment, cancel: CancelOnDrop) -> Attempt {
         #[cfg(feature = "chaos")]
         crate::runtime::program_event::emit(|| {
             crate::runtime::program_event::ProgramEvent::Granted(grant.name().clone())
@@ -113,7 +113,7 @@ impl Acquisition {
         else {
             return Attempt::Retry;
         };
-        cancel.disarm();
+        cancel.leave_to_lease();
 
         #[cfg(feature = "chaos")]
         if let Some(slot) = self.slot() {

@@ -39,7 +39,7 @@ use super::{
 use crate::{
     config::TtlError,
     error::{AcquireError, ScheduleError},
-    runtime,
+    runtime::{self, BoxFuture},
     types::{
         AgentName, ClusterId, Mode, Name, NameError, NameSet, ceil_ms, floor_ms,
         limits::{LOCK_DELAY_MAX, METADATA_BYTES_MAX, TTL_MAX},
@@ -448,15 +448,20 @@ impl LeaseRequest {
     ///
     /// # Errors
     /// [`AcquireError`]: each variant says whether a lease may have been granted.
-    pub async fn acquire(mut self) -> Result<Lease, AcquireError> {
-        if self.job.is_scheduled() {
-            return Box::pin(self.acquire_job(true)).await;
+    pub async fn acquire(self) -> Result<Lease, AcquireError> {
+        if !self.job.is_scheduled() {
+            self.wait_for_default_ttl().await;
         }
+        self.start(true)?.await
+    }
 
-        self.wait_for_default_ttl().await;
-        let mut on_wait = self.on_wait.take();
-        let acquisition = self.validate(true)?;
-        Arc::new(acquisition).run(&mut on_wait).await
+    /// Boxed, so that the futures of a program stay small, and it doesn't compile this one.
+    fn start(mut self, wait: bool) -> Result<BoxFuture<'static, Result<Lease, AcquireError>>, AcquireError> {
+        if self.job.is_scheduled() {
+            return Ok(Box::pin(self.acquire_job(wait)));
+        }
+        let on_wait = self.on_wait.take().filter(|_| wait);
+        Ok(Arc::new(self.validate(wait)?).run(on_wait))
     }
 
     /// A client that has started before its cluster learns the default ttl from that. A guess could be above the cluster's limit, which
@@ -481,11 +486,7 @@ impl LeaseRequest {
     /// # Errors
     /// [`AcquireError::Held`] contains the holder, its token and the time of the grant.
     pub async fn try_acquire(self) -> Result<Lease, AcquireError> {
-        if self.job.is_scheduled() {
-            return Box::pin(self.acquire_job(false)).await;
-        }
-        let acquisition = self.validate(false)?;
-        Arc::new(acquisition).run(&mut None).await
+        self.start(false)?.await
     }
 
     pub(super) fn validate(self, wait: bool) -> Result<Acquisition, AcquireError> {

@@ -91,8 +91,8 @@ enum Attempt {
 impl Acquisition {
     pub(super) fn run(
         self: Arc<Self>,
-        on_wait: &mut Option<OnWait>,
-    ) -> BoxFuture<'_, Result<Lease, AcquireError>> {
+        on_wait: Option<OnWait>,
+    ) -> BoxFuture<'static, Result<Lease, AcquireError>> {
         if self.holder.policy.grace_period().is_some() {
             Box::pin(self.acquire_until_recall(on_wait))
         } else {
@@ -101,22 +101,19 @@ impl Acquisition {
     }
 
     /// Work must not begin while a stop waits for the end of other work.
-    async fn acquire_until_recall(
-        self: Arc<Self>,
-        on_wait: &mut Option<OnWait>,
-    ) -> Result<Lease, AcquireError> {
+    async fn acquire_until_recall(self: Arc<Self>, on_wait: Option<OnWait>) -> Result<Lease, AcquireError> {
         match runtime::select2(self.context.renewer.wait_for_recall(), self.clone().acquire(on_wait)).await {
             Either::First(()) => Err(self.stop_error()),
             Either::Second(result) => result,
         }
     }
 
-    async fn acquire(self: Arc<Self>, on_wait: &mut Option<OnWait>) -> Result<Lease, AcquireError> {
+    async fn acquire(self: Arc<Self>, mut on_wait: Option<OnWait>) -> Result<Lease, AcquireError> {
         if let Some(waiters) = self.holder.yield_to.as_ref().filter(|_| self.options.wait) {
             Box::pin(self.let_sets_go_first(waiters)).await;
         }
 
-        let result = match self.make_attempts(on_wait).await {
+        let result = match self.make_attempts(&mut on_wait).await {
             Err(error) => Box::pin(self.wait_out_earlier_leases(error)).await,
             granted => granted,
         };

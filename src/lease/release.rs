@@ -9,6 +9,7 @@ use super::{
     command_queue::{Command, Reply},
     pending_releases::PendingRelease,
     release_rule::{self, Release, ReleasePolicy, Standing, Trigger},
+    requester::Answer,
 };
 use crate::{
     error::ReleaseError,
@@ -36,7 +37,7 @@ impl Lease {
     /// [`ReleaseError`] if no leader answered within 10 s. Then the release goes on in the background, and the lease expires
     /// within its ttl at the latest.
     pub async fn release(self) -> Result<Released, ReleaseError> {
-        self.release_boxed().await
+        self.release_with(None).await
     }
 
     /// The same as [`release`](Self::release), with the result of a scheduled job. 0 means success, also after a recall. A
@@ -55,7 +56,7 @@ impl Lease {
     /// # Errors
     /// See [`release`](Self::release).
     pub async fn release_shared(&self) -> Result<Released, ReleaseError> {
-        self.release_boxed().await
+        self.release_with(None).await
     }
 
     /// Releases the lease, and waits for the cluster's answer even if the lease is lost. Unlike [`release`](Self::release), it also
@@ -102,27 +103,29 @@ impl Lease {
         Box::pin(async { drop(answered.await) })
     }
 
-    /// See [`release`](Self::release).
-    pub(crate) fn release_boxed(&self) -> BoxFuture<'_, Result<Released, ReleaseError>> {
-        self.release_with(None)
-    }
-
     /// A release with the program's exit code, if it has given one. Only for the parts of this project.
     #[doc(hidden)]
-    pub fn release_with(&self, exit_code: Option<i32>) -> BoxFuture<'_, Result<Released, ReleaseError>> {
-        Box::pin(async move {
-            // An interrupted run gets no exit code, as one that has lost its lease.
-            let exit_code = if self.has_seen_recall() { exit_code } else { exit_code.or(Some(0)) };
+    pub async fn release_with(&self, exit_code: Option<i32>) -> Result<Released, ReleaseError> {
+        if let Some(release) = self.begin_release_by_call(exit_code) {
+            self.wait_for_release(release).await?;
+        }
+        Ok(self.released())
+    }
 
-            self.state.disarm();
-            if let Some(release) = self.begin_release(Trigger::Call, exit_code) {
-                self.wait_for_release(release).await?;
-            }
-            Ok(match self.state.peek_end() {
-                None | Some(LossReason::Released) => Released::Released,
-                Some(reason) => Released::WasLost(self.loss(reason)),
-            })
-        })
+    /// Not in the future of its caller, which each program compiles again.
+    fn begin_release_by_call(&self, exit_code: Option<i32>) -> Option<Reply> {
+        // An interrupted run gets no exit code, as one that has lost its lease.
+        let exit_code = if self.has_seen_recall() { exit_code } else { exit_code.or(Some(0)) };
+
+        self.state.disarm();
+        self.begin_release(Trigger::Call, exit_code)
+    }
+
+    fn released(&self) -> Released {
+        match self.state.peek_end() {
+            None | Some(LossReason::Released) => Released::Released,
+            Some(reason) => Released::WasLost(self.loss(reason)),
+        }
     }
 
     /// Releases a lease whose [`state`](Self::state) has already been ended by its user.
@@ -132,18 +135,22 @@ impl Lease {
     }
 
     /// After dropping this future, the release continues.
-    async fn wait_for_release(&self, receiver: Reply) -> Result<(), ReleaseError> {
-        let (name, ttl) = (|| self.name().clone(), || self.ttl());
+    async fn wait_for_release(&self, reply: Reply) -> Result<(), ReleaseError> {
         injected!(ReleaseAnsweredBeforeCommit => return Ok(()));
-        match receiver.await.map(|answer| answer.result) {
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(RequestError::Refused(detail))) => {
+        self.result_of_release(reply.await.ok())
+    }
+
+    fn result_of_release(&self, answer: Option<Answer>) -> Result<(), ReleaseError> {
+        let (name, ttl) = (|| self.name().clone(), || self.ttl());
+        match answer.map(|answer| answer.result) {
+            Some(Ok(_)) => Ok(()),
+            Some(Err(RequestError::Refused(detail))) => {
                 Err(ReleaseError::Refused { name: name(), detail: detail.text })
             }
-            Ok(Err(failure)) => {
+            Some(Err(failure)) => {
                 Err(ReleaseError::Unknown { name: name(), ttl: ttl(), detail: failure.into() })
             }
-            Err(_) => {
+            None => {
                 let detail = "the agent or client in this process has stopped".into();
                 Err(ReleaseError::Unknown { name: name(), ttl: ttl(), detail })
             }
@@ -225,12 +232,11 @@ impl Lease {
         let release = Command::Release(release, exit_code);
 
         // A holder that knows of its revocation leaves the choice of the next holder to the operator.
-        let is_revoked = matches!(
-            self.state.peek_end(),
-            Some(LossReason::Revoked { .. } | LossReason::Transferred { .. })
-        );
+        let is_revoked = || {
+            matches!(self.state.peek_end(), Some(LossReason::Revoked { .. } | LossReason::Transferred { .. }))
+        };
         match self.preferred_successor() {
-            Some(successor) if !is_revoked => self.release_after_transfer(successor, release),
+            Some(successor) if !is_revoked() => self.release_after_transfer(successor, release),
             _ => self.context.queue.push(release, RELEASE_TIMEOUT).0,
         }
     }

@@ -48,7 +48,7 @@ pub(crate) enum Response {
     /// The response to `Members`.
     Members(Vec<MemberReport>),
     /// The response to a `Join` of a member that has been started again since.
-    DirectoryChecked(DirectoryEvidence),
+    DirectoryChecked(Box<DirectoryEvidence>),
     /// The response to `History`: the latest events, in order.
     History {
         events: Vec<PastEvent>,

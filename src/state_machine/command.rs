@@ -94,7 +94,9 @@ impl Delta for Entry {
     fn patched(&self, difference: CommandDifference) -> Option<Self> {
         let command = match difference {
             CommandDifference::Release { lease_id, exit_code } => Command::Release { lease_id, exit_code },
-            difference => Command::Acquire(self.command.acquire()?.patched(difference)?),
+            CommandDifference::Acquire { .. } => {
+                Command::Acquire(self.command.acquire()?.patched(difference)?)
+            }
         };
         Some(Self { wall_unix_ms: self.wall_unix_ms, command })
     }

@@ -321,7 +321,7 @@ impl WriteLeaseProvider for RaftLease {
         let id = guard.id()?;
         let granted = lock(&self.granted).remove(&id);
         if let Some(lease) = granted {
-            return lease.release_boxed().await.map(drop).map_err(Error::from);
+            return lease.release_shared().await.map(drop).map_err(Error::from);
         }
         lock(&self.adopted).take_if(|lease| lease.id == id);
         if self.participant.0.find_in_cluster(&self.name, id).await?.is_some() {

@@ -152,13 +152,13 @@ impl MembershipManager {
                     Member { agent, addr, learner_only, in_memory, start_number, version, ttl_max_ms };
                 if self.view()?.has_later_start(&node, &member) {
                     let forgotten = Some("the cluster knows a later start of this member".to_owned());
-                    return Ok(Response::DirectoryChecked(DirectoryEvidence {
+                    return Ok(Response::DirectoryChecked(Box::new(DirectoryEvidence {
                         forgotten,
                         has_quorum: true,
                         seen_at: None,
                         node: self.node,
                         voters: BTreeSet::new(),
-                    }));
+                    })));
                 }
                 self.join(node, member, timing).await?;
             }

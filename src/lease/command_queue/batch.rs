@@ -37,8 +37,23 @@ pub(super) struct Batch {
     queue: Arc<CommandQueue>,
     lane: Lane,
     commands: Vec<Queued>,
+    /// That of the first command.
+    key: Option<BatchKey>,
     /// This many commands count as in flight, until the batch is dropped.
     in_flight: usize,
+}
+
+/// What decides whether two commands can share a batch.
+#[derive(Clone, Copy)]
+struct BatchKey {
+    time: Duration,
+    is_release: bool,
+}
+
+impl BatchKey {
+    fn matches(self, other: Self) -> bool {
+        self.is_release == other.is_release && self.time.abs_diff(other.time) <= TIME_DIFFERENCE_MAX
+    }
 }
 
 impl Drop for Batch {
@@ -65,11 +80,9 @@ impl Queued {
         }
     }
 
-    fn can_share_with(&self, other: &Self) -> bool {
-        self.time().abs_diff(other.time()) <= TIME_DIFFERENCE_MAX
-            && self.is_release() == other.is_release()
-            && self.fits_batch()
-            && other.fits_batch()
+    /// `None` if it needs a request of its own.
+    fn batch_key(&self) -> Option<BatchKey> {
+        self.fits_batch().then(|| BatchKey { time: self.time(), is_release: self.is_release() })
     }
 
     /// Counts the time of a request that has ended now against the deadline.
@@ -148,8 +161,10 @@ impl Batch {
         let (mut batches, capacity) = (Vec::<Self>::new(), commands.len().min(BATCHED_REQUESTS_MAX));
         for mut command in commands {
             command.deadline.remaining(now);
+            let key = command.batch_key();
             let has_room = |batch: &&mut Self| {
-                batch.commands.len() < size_max && batch.commands[0].can_share_with(&command)
+                batch.commands.len() < size_max
+                    && batch.key.zip(key).is_some_and(|(first, key)| first.matches(key))
             };
             if let Some(batch) = batches.iter_mut().rev().take(BATCHED_REQUESTS_MAX).find(has_room) {
                 batch.in_flight += 1;
@@ -157,7 +172,7 @@ impl Batch {
             } else {
                 let mut commands = Vec::with_capacity(capacity);
                 commands.push(command);
-                batches.push(Self { queue: queue.clone(), lane, commands, in_flight: 1 });
+                batches.push(Self { queue: queue.clone(), lane, commands, key, in_flight: 1 });
             }
         }
         batches

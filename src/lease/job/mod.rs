@@ -177,17 +177,16 @@ impl LeaseRequest {
 
     /// Acquires the chosen slot, between its start and its end.
     async fn acquire_slot(mut self, wait: bool) -> Result<Lease, AcquireError> {
-        let mut on_wait = self.on_wait.take();
+        let on_wait = self.on_wait.take();
         let mut acquisition = self.validate(wait)?;
-        let Some(slot) = acquisition.slot() else { return Arc::new(acquisition).run(&mut on_wait).await };
+        let Some(slot) = acquisition.slot() else { return Arc::new(acquisition).run(on_wait).await };
 
         // The time limit is for the wait behind others.
         sleep_until(slot.start_unix_ms).await;
         acquisition.started_at = acquisition.context.requester.clock().now();
 
         let acquisition = Arc::new(acquisition);
-        let first =
-            runtime::select2(sleep_until(slot.end_unix_ms), acquisition.clone().run(&mut on_wait)).await;
+        let first = runtime::select2(sleep_until(slot.end_unix_ms), acquisition.clone().run(on_wait)).await;
         match first {
             Either::First(())
             | Either::Second(Err(AcquireError::SlotMissed { reason: MissReason::Ended, .. })) => {

@@ -366,13 +366,13 @@ fn encoding_of_responses_matches_golden_files() {
             stalled_for: Some(Duration::new(LARGE, 2)),
             problem: Some("its certificate has expired".to_owned()),
         }]),
-        Response::DirectoryChecked(DirectoryEvidence {
+        Response::DirectoryChecked(Box::new(DirectoryEvidence {
             forgotten: Some("a later start".to_owned()),
             has_quorum: true,
             seen_at: Some("agent-b.example:7101".to_owned()),
             node: owner().node,
             voters: [owner().node].into(),
-        }),
+        })),
         Response::History { events: past_event_kinds().into_iter().map(past_event).collect(), more: true },
         Response::TimeLeft(vec![Some(Duration::from_secs(2)), None]),
         Response::Batch(vec![Ok(Outcome::Released), Err(RequestError::Refused("no".into()))]),

@@ -126,9 +126,11 @@ mod tests {
     #[test]
     fn differences_of_format_8_are_short_and_match_their_golden_file() {
         let entry = |command| Entry { wall_unix_ms: 1_700_000_000_000, command };
-        let acquire = |name, id| entry(Command::Acquire(Acquire::sample(name, id, "a")));
-        let release = |id| entry(Command::Release { lease_id: LeaseId::from_bits(id), exit_code: Some(0) });
-        let others = vec![acquire("x", 2), acquire("y", 3), release(2), release(3), acquire("z", 4)];
+        // Lease ids are random, so nearly all of them are long.
+        let acquire = |name, id: u128| entry(Command::Acquire(Acquire::sample(name, !id, "a")));
+        let release =
+            |id: u128| entry(Command::Release { lease_id: LeaseId::from_bits(!id), exit_code: Some(0) });
+        let others = vec![acquire("x", 2), acquire("y", 3), acquire("z", 4), release(2), release(3)];
         let [whole, short] = [7, 8].map(|version| Proposal::new(acquire("w", 1), others.clone(), version));
 
         assert!(short.large_bytes() < whole.large_bytes() * 3 / 4);

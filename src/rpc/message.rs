@@ -13,8 +13,8 @@ use crate::{
     raft::FLEET_VERSION,
     rpc::{DirectoryState, Filter, LeasesSince, OlderLeases},
     state_machine::{
-        Acquire, Command, CommandDifference, DIAGNOSIS_VERSION, JOBS_VERSION, RELEASE_BYTES_MAX,
-        SETS_VERSION, SWEEP_VERSION, TransferTo,
+        Acquire, Command, DIAGNOSIS_VERSION, JOBS_VERSION, RELEASE_BYTES_MAX, SETS_VERSION, SWEEP_VERSION,
+        TransferTo,
     },
     transport::Method,
     types::{
@@ -241,18 +241,22 @@ impl BatchedRequest {
 }
 
 impl Delta for BatchedRequest {
-    type Difference = CommandDifference;
-
-    fn difference_from(&self, previous: &Self) -> Option<CommandDifference> {
-        match (self, previous) {
-            (Self::Acquire(acquire), Self::Acquire(previous)) => acquire.difference_from(previous),
+    fn difference_from(&self, first: &Self) -> Option<(LeaseId, Option<&Name>)> {
+        match (self, first) {
+            (Self::Acquire(acquire), Self::Acquire(first)) => acquire.difference_from(first),
+            (Self::Release { lease_id, exit_code }, Self::Release { exit_code: first, .. }) => {
+                (exit_code == first).then_some((*lease_id, None))
+            }
             _ => None,
         }
     }
 
-    fn patched(&self, difference: CommandDifference) -> Option<Self> {
-        let Self::Acquire(previous) = self else { return None };
-        previous.patched(difference).map(Self::Acquire)
+    fn patched(&self, lease_id: LeaseId, name: Option<Name>) -> Option<Self> {
+        match (self, name) {
+            (Self::Acquire(first), Some(name)) => Some(Self::Acquire(first.patched(lease_id, name))),
+            (&Self::Release { exit_code, .. }, None) => Some(Self::Release { lease_id, exit_code }),
+            _ => None,
+        }
     }
 
     fn bytes_max(&self) -> usize {

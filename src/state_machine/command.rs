@@ -68,35 +68,23 @@ impl Entry {
     }
 }
 
-/// A command without its time and its [`AcquireParams`], which are those of the command before it.
-///
-/// Encoded by position: append variants, never move or remove one.
-#[derive(Serialize, Deserialize)]
-pub(crate) enum CommandDifference {
-    Acquire { name: Name, lease_id: LeaseId },
-    Release { lease_id: LeaseId, exit_code: Option<i32> },
-}
-
 impl Delta for Entry {
-    type Difference = CommandDifference;
-
-    fn difference_from(&self, previous: &Self) -> Option<CommandDifference> {
-        match (&self.command, &previous.command) {
-            _ if self.wall_unix_ms != previous.wall_unix_ms => None,
-            (Command::Acquire(acquire), Command::Acquire(previous)) => acquire.difference_from(previous),
-            (&Command::Release { lease_id, exit_code }, _) => {
-                Some(CommandDifference::Release { lease_id, exit_code })
+    fn difference_from(&self, first: &Self) -> Option<(LeaseId, Option<&Name>)> {
+        match (&self.command, &first.command) {
+            _ if self.wall_unix_ms != first.wall_unix_ms => None,
+            (Command::Acquire(acquire), Command::Acquire(first)) => acquire.difference_from(first),
+            (Command::Release { lease_id, exit_code }, Command::Release { exit_code: first, .. }) => {
+                (exit_code == first).then_some((*lease_id, None))
             }
             _ => None,
         }
     }
 
-    fn patched(&self, difference: CommandDifference) -> Option<Self> {
-        let command = match difference {
-            CommandDifference::Release { lease_id, exit_code } => Command::Release { lease_id, exit_code },
-            CommandDifference::Acquire { .. } => {
-                Command::Acquire(self.command.acquire()?.patched(difference)?)
-            }
+    fn patched(&self, lease_id: LeaseId, name: Option<Name>) -> Option<Self> {
+        let command = match (&self.command, name) {
+            (Command::Acquire(first), Some(name)) => Command::Acquire(first.patched(lease_id, name)),
+            (&Command::Release { exit_code, .. }, None) => Command::Release { lease_id, exit_code },
+            _ => return None,
         };
         Some(Self { wall_unix_ms: self.wall_unix_ms, command })
     }
@@ -258,6 +246,7 @@ impl Command {
 
     /// The command without the fields that are newer than the format version of the cluster, so that every member can
     /// read its log entry.
+    #[inline]
     pub(crate) fn for_version(mut self, version: u8) -> Self {
         match &mut self {
             Self::Acquire(acquire) => {
@@ -368,14 +357,12 @@ impl Acquire {
         Arc::make_mut(&mut self.params)
     }
 
-    pub(crate) fn difference_from(&self, previous: &Self) -> Option<CommandDifference> {
-        let difference = || CommandDifference::Acquire { name: self.name.clone(), lease_id: self.lease_id };
-        (self.params == previous.params).then(difference)
+    pub(crate) fn difference_from(&self, first: &Self) -> Option<(LeaseId, Option<&Name>)> {
+        (self.params == first.params).then_some((self.lease_id, Some(&self.name)))
     }
 
-    pub(crate) fn patched(&self, difference: CommandDifference) -> Option<Self> {
-        let CommandDifference::Acquire { name, lease_id } = difference else { return None };
-        Some(Self { name, lease_id, params: self.params.clone() })
+    pub(crate) fn patched(&self, lease_id: LeaseId, name: Name) -> Self {
+        Self { name, lease_id, params: self.params.clone() }
     }
 
     /// An upper bound for the encoded size of its [`Entry`].

@@ -130,8 +130,8 @@ pub use self::{
 };
 pub(crate) use self::{
     command::{
-        Acquire, AcquireParams, BATCHES_VERSION, Command, CommandDifference, DIAGNOSIS_VERSION, Entry, Owner,
-        RELEASE_BYTES_MAX, Verdict,
+        Acquire, AcquireParams, BATCHES_VERSION, Command, DIAGNOSIS_VERSION, Entry, Owner, RELEASE_BYTES_MAX,
+        Verdict,
     },
     event::Event,
     invariants::Violation,

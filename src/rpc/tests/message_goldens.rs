@@ -438,7 +438,10 @@ fn encoding_of_responses_matches_golden_files() {
 fn batch_with_differences_matches_its_golden_file() {
     let other = Acquire { name: Name::new("other").unwrap(), lease_id: id(0x22), ..acquire() };
     let longer = acquire().with(|rest| AcquireParams { ttl_ms: rest.ttl_ms + 1, ..rest });
-    let batch = Request::Batch([acquire(), other, longer].map(BatchedRequest::Acquire).into());
+    let release = |(lease, exit_code)| BatchedRequest::Release { lease_id: id(lease), exit_code };
+    let acquires = [acquire(), other, longer].map(BatchedRequest::Acquire);
+    let releases = [(0x33, Some(0)), (0x44, Some(0)), (0x55, None)].map(release);
+    let batch = Request::Batch([acquires, releases].concat());
 
     let golden = golden::check_at_least_in(8, "rpc/batch_with_differences", &batch);
     assert!(golden.len() < codec::encode_for(7, &batch).len());

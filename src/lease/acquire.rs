@@ -456,11 +456,11 @@ impl LeaseRequest {
     }
 
     /// Boxed, so that the futures of a program stay small, and it doesn't compile this one.
-    fn start(mut self, wait: bool) -> Result<BoxFuture<'static, Result<Lease, AcquireError>>, AcquireError> {
+    fn start(&self, wait: bool) -> Result<BoxFuture<'static, Result<Lease, AcquireError>>, AcquireError> {
         if self.job.is_scheduled() {
-            return Ok(Box::pin(self.acquire_job(wait)));
+            return Ok(Box::pin(self.clone().acquire_job(wait)));
         }
-        let on_wait = self.on_wait.take().filter(|_| wait);
+        let on_wait = self.on_wait.clone().filter(|_| wait);
         Ok(Arc::new(self.validate(wait)?).run(on_wait))
     }
 
@@ -489,9 +489,9 @@ impl LeaseRequest {
         self.start(false)?.await
     }
 
-    pub(super) fn validate(self, wait: bool) -> Result<Acquisition, AcquireError> {
+    pub(super) fn validate(&self, wait: bool) -> Result<Acquisition, AcquireError> {
         let (name, set) = self.names.check()?;
-        let program = self.program.transpose()?;
+        let program = self.program.clone().transpose()?;
         look_alike::log_warning(name.as_str());
         let others = set.iter().flat_map(NameSet::members).skip(1);
         others.for_each(|member| look_alike::log_warning(member.name.as_str()));
@@ -543,13 +543,13 @@ impl LeaseRequest {
         let wait = wait && self.wait_at_most != Some(Duration::ZERO);
         Ok(Acquisition {
             started_at: clock.now(),
-            context: self.context,
+            context: self.context.clone(),
             options: RequestOptions {
                 name,
                 set,
                 program,
                 wait,
-                metadata: self.metadata,
+                metadata: self.metadata.clone(),
                 mode: self.mode,
                 lock_delay_ms,
                 slot: self.job.slot.map(Box::new),
@@ -561,7 +561,7 @@ impl LeaseRequest {
                 is_guard: self.is_guard,
                 kill_timer,
                 ends_with_process: self.ends_with_process,
-                yield_to: self.yield_to,
+                yield_to: self.yield_to.clone(),
                 hold_limit: self.hold_limit,
             },
             ttl,

@@ -40,12 +40,12 @@ impl RequestedNames {
     }
 
     /// The first name, and the set if there is more than one plain name.
-    pub(super) fn check(self) -> Result<(Name, Option<NameSet>), AcquireError> {
+    pub(super) fn check(&self) -> Result<(Name, Option<NameSet>), AcquireError> {
         let set = match self {
-            Self::One(name) => return Ok((name?, None)),
+            Self::One(name) => return Ok((name.clone()?, None)),
             Self::All { names, subtrees } => NameSet::all(names, subtrees),
             Self::Any(names) => NameSet::any(names),
-            Self::Invalid(error) => Err(error),
+            Self::Invalid(error) => Err(error.clone()),
         }?;
         Ok((set.first().clone(), set.unless_plain()))
     }

@@ -95,7 +95,7 @@ impl LeaseRequest {
     pub fn check(&self) -> Result<Name, AcquireError> {
         #[cfg(feature = "cron")]
         self.job.check()?;
-        Ok(self.clone().validate(true)?.options.name.clone())
+        Ok(self.validate(true)?.options.name)
     }
 }
 

@@ -100,7 +100,7 @@ impl SlotLoop {
             if let Either::First(()) =
                 runtime::select2(renewer.wait_for_recall(), self.wait_for_slot(request)).await
             {
-                return Err(request.clone().validate(true)?.stop_error());
+                return Err(request.validate(true)?.stop_error());
             }
             if has_waited {
                 return Ok(None);
@@ -229,7 +229,7 @@ impl SlotLoop {
 
 /// Asks for the job's last run until the cluster answers. Without it, a new loop can't tell whether it may catch up.
 async fn read_last_run(request: &LeaseRequest) -> Result<Option<RunInfo>, AcquireError> {
-    let acquisition = request.clone().validate(true)?;
+    let acquisition = request.validate(true)?;
     loop {
         match acquisition.last_run(LAST_RUN_TIMEOUT).await {
             Ok(last_run) => return Ok(last_run),

@@ -11,11 +11,12 @@
 //! The holder's deadline must come before the leader's. The caller reads its clock *before* it sends a request. If it gets a
 //! lease, it counts `valid_for_ms` from that reading.
 //!
-//! - The agent always renews the lease before it answers, and the leader counts `ttl × (1 + drift)` from the arrival of that
-//!   renewal, also if the grant comes later. `valid_for_ms` is `ttl × (1 − drift)`. The caller began to count earlier.
-//! - The answer to an acquire alone would prove nothing: the lease may have been granted to an earlier copy of the request.
+//! - The leader counts `ttl × (1 + drift)` from the arrival of a message that the agent has sent for this request.
+//!   `valid_for_ms` is `ttl × (1 − drift)`. The caller began to count earlier.
+//! - That message is the acquire, if the leader marks its grant as the first one. Any other grant proves nothing: it may have
+//!   gone to an earlier copy of the request. Then the message is a renewal, which counts also if the grant comes later.
 //! - After a long wait, `valid_for_ms` may be over when the answer arrives. So the answer also has `waited_ms`: for how long
-//!   the agent had the request before it sent the renewal, `× (1 − drift)`. The caller may add it. While the agent's clock
+//!   the agent had the request before it sent that message, `× (1 − drift)`. The caller may add it. While the agent's clock
 //!   advances by `w`, the caller's advances by at least `w / (1 + drift)`, which is more than `w × (1 − drift)`.
 //!
 //! # Copies of a request (rule L7)
@@ -57,6 +58,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
+use chrono::{DateTime, Utc};
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::json;
 
@@ -83,7 +85,8 @@ use crate::{
     },
     transport::{HttpSocket, open_files},
     types::{
-        AgentName, LeaseId, Mode, Moment, Name, NameSet, Role, limits::REQUEST_TIMEOUT_MAX, look_alike, text,
+        AgentName, LeaseId, Mode, Moment, Name, NameSet, Role, SetInfo, Token, limits::REQUEST_TIMEOUT_MAX,
+        look_alike, text,
     },
 };
 
@@ -246,18 +249,41 @@ fn refusal(error: &CommandError) -> Problem {
     Problem::refused(format!("`{field}` is not valid: {error}"))
 }
 
+/// The cluster's answer to an acquire that has not failed.
+enum Requested {
+    /// This very request has got the lease. The cluster has `chosen` the name if any name of a set would do.
+    FirstGrant {
+        token: Token,
+        chosen: Option<Name>,
+    },
+    /// The lease id waits, or may have held since an earlier request.
+    InTable,
+    TooEarly(EarlyRequest),
+}
+
 /// The state of a lease id after its renewal.
 enum RenewedLease {
     Held {
-        name: Name,
-        holder: Box<HolderInfo>,
-        /// The agent's clock before it sent the renewal.
-        renewed_at: Moment,
+        lease: HeldLease,
+        /// The leader's wall clock at the grant.
+        since: DateTime<Utc>,
     },
     Waiting {
         /// The position in the queue; 1 is next.
         position: u64,
     },
+}
+
+/// What a holder is told.
+struct HeldLease {
+    name: Name,
+    set: Option<SetInfo>,
+    agent: AgentName,
+    token: Token,
+    slot: Option<Slot>,
+    ttl: Duration,
+    /// The agent's clock before it sent the message from which the leader counts.
+    sent: Moment,
 }
 
 /// Acquires a lease, and waits for it if the caller wants that.
@@ -298,13 +324,14 @@ pub(super) async fn acquire(
         Some(seen) => seen.0,
         None => node.applied_index(LEADER_TIMEOUT).await?,
     };
+    let set_info = set.as_ref().filter(|set| !set.is_any()).and_then(|set| set.info_at(&name));
     let call = Call::acquire(Acquire {
         name: name.clone(),
         lease_id: id,
         params: AcquireParams {
             set,
             program: Some(program.unwrap_or_else(|| agent.clone())),
-            owner: Owner { agent, node: shared.node },
+            owner: Owner { agent: agent.clone(), node: shared.node },
             ttl_ms: json::milliseconds(ttl),
             wait: !wait.is_zero(),
             metadata: Bytes::from(std::mem::take(&mut body.metadata)),
@@ -322,12 +349,27 @@ pub(super) async fn acquire(
         .into(),
     });
     caller.check(call.request())?;
-    while let Some(early) = shared.request_lease(&queue, &name, mode, slot, &call).await? {
-        if node.clock().now().since(arrived) + early.pause() > wait.max(LEADER_TIMEOUT) {
-            // A copy of the request may still be granted.
-            return Err(Problem::unknown(early.describe()));
+
+    let sent = node.clock().now();
+    loop {
+        match shared.request_lease(&queue, &name, mode, slot, &call).await? {
+            // A slow answer leaves too little of the lease. A job needs the time of its grant, to check its slot.
+            Requested::FirstGrant { token, chosen }
+                if slot.is_none() && node.clock().now().since(sent) < ttl / RENEWALS_PER_TTL =>
+            {
+                let name = chosen.unwrap_or(name);
+                let held = HeldLease { name, set: set_info, agent, token, slot, ttl, sent };
+                return Ok(held.into_response(node, arrived));
+            }
+            Requested::FirstGrant { .. } | Requested::InTable => break,
+            Requested::TooEarly(early) => {
+                if node.clock().now().since(arrived) + early.pause() > wait.max(LEADER_TIMEOUT) {
+                    // A copy of the request may still be granted.
+                    return Err(Problem::unknown(early.describe()));
+                }
+                runtime::sleep(early.pause()).await;
+            }
         }
-        runtime::sleep(early.pause()).await;
     }
     // Thousands of requests can wait, and each may have many names.
     drop((body, call));
@@ -385,7 +427,7 @@ pub(super) async fn release(State(shared): State<Arc<Shared>>, body: Body) -> Re
 }
 
 impl Shared {
-    /// Sends an acquire. Succeeds if the lease id holds its names or waits for them, or else if it is too early for its slot.
+    /// Sends an acquire.
     async fn request_lease(
         &self,
         queue: &Arc<CommandQueue>,
@@ -393,7 +435,7 @@ impl Shared {
         mode: Mode,
         slot: Option<Slot>,
         call: &Call<Outcome>,
-    ) -> Result<Option<EarlyRequest>, Problem> {
+    ) -> Result<Requested, Problem> {
         let tenant = call
             .request()
             .claimed_name()
@@ -402,11 +444,17 @@ impl Shared {
         let _work = admitted.map_err(RequestError::from)?;
         let answer = queue.ask(call.request(), LEADER_TIMEOUT).await;
         let problem = match answer.result.and_then(|response| call.reply(response)) {
+            Ok(Outcome::Granted { token, is_first: true }) => {
+                return Ok(Requested::FirstGrant { token, chosen: None });
+            }
+            Ok(Outcome::GrantedAny { name, token, is_first: true }) => {
+                return Ok(Requested::FirstGrant { token, chosen: Some(name) });
+            }
             Ok(Outcome::Granted { .. } | Outcome::GrantedAny { .. } | Outcome::Queued { .. }) => {
-                return Ok(None);
+                return Ok(Requested::InTable);
             }
             Ok(Outcome::SlotNotBegun { leader_unix_ms }) if let Some(slot) = slot => {
-                return Ok(Some(EarlyRequest { slot, leader_unix_ms }));
+                return Ok(Requested::TooEarly(EarlyRequest { slot, leader_unix_ms }));
             }
             Ok(Outcome::SlotMissed(reason)) if let Some(slot) = slot => {
                 Problem::missed(AcquireError::SlotMissed { name: name.clone(), slot, reason })
@@ -439,20 +487,23 @@ impl Shared {
     /// Renews the lease id, and then looks up what it has.
     async fn renew_lease(&self, node: &dyn Requester, id: LeaseId) -> Result<RenewedLease, Problem> {
         let _work = self.admit_work(Class::Renewal, 1).await?;
-        let renewed_at = node.clock().now();
+        let sent = node.clock().now();
         if let RenewResult::Rejected(rejection) =
             Call::renew_one(id).send(node, LEADER_TIMEOUT).await.result?
         {
             return Err(Problem::ended(describe_rejection(&rejection)));
         }
         // The leader may have renewed a waiter that holds by now. A grant keeps the deadline, so that counts from a later time
-        // than `renewed_at` in both cases.
+        // than `sent` in both cases.
         let held = match self.agent.find_local(id) {
             Some(held) => Some(held),
             None => self.agent.find(id).await?,
         };
-        if let Some((name, holder)) = held {
-            return Ok(RenewedLease::Held { name, holder: Box::new(holder), renewed_at });
+        if let Some((name, HolderInfo { set, agent, token, slot, ttl, since, .. })) = held {
+            return Ok(RenewedLease::Held {
+                lease: HeldLease { name, set, agent, token, slot, ttl, sent },
+                since,
+            });
         }
         match Call::await_grant(id, 0).send(node, LEADER_TIMEOUT).await.result? {
             QueueStatus::Waiting { position } => Ok(RenewedLease::Waiting { position }),
@@ -470,12 +521,12 @@ impl RenewedLease {
     /// Refuses the run of a slot that had ended before its grant. Otherwise the waiters behind a long run would all run.
     fn check_slot(&self) -> Result<(), Problem> {
         match self {
-            Self::Held { name, holder, .. }
-                if let Some(slot) = holder.slot
-                    && holder.since >= slot.end() =>
+            Self::Held { lease, since }
+                if let Some(slot) = lease.slot
+                    && *since >= slot.end() =>
             {
                 Err(Problem::missed(AcquireError::SlotMissed {
-                    name: name.clone(),
+                    name: lease.name.clone(),
                     slot,
                     reason: MissReason::Ended,
                 }))
@@ -484,24 +535,30 @@ impl RenewedLease {
         }
     }
 
+    fn into_response(self, node: &dyn Requester, arrived: Moment) -> Response {
+        match self {
+            Self::Held { lease, .. } => lease.into_response(node, arrived),
+            Self::Waiting { position } => Problem::waiting(position).into_response(),
+        }
+    }
+}
+
+impl HeldLease {
     /// `arrived` is the agent's clock when the request arrived.
     fn into_response(self, node: &dyn Requester, arrived: Moment) -> Response {
         let shorten = |span| json::milliseconds(node.timing().clock_drift_max.shorten(span));
-        match self {
-            Self::Held { name, holder, renewed_at } => Json(json!({
-                "state": "held",
-                "name": name.as_str(),
-                "set": json::set(holder.set.as_ref()),
-                "agent": holder.agent.as_str(),
-                "token": holder.token.to_string(),
-                "slot": json::slot(holder.slot),
-                "ttl_ms": json::milliseconds(holder.ttl),
-                "valid_for_ms": shorten(holder.ttl),
-                "waited_ms": shorten(renewed_at.since(arrived)),
-            }))
-            .into_response(),
-            Self::Waiting { position } => Problem::waiting(position).into_response(),
-        }
+        Json(json!({
+            "state": "held",
+            "name": self.name.as_str(),
+            "set": json::set(self.set.as_ref()),
+            "agent": self.agent.as_str(),
+            "token": self.token.to_string(),
+            "slot": json::slot(self.slot),
+            "ttl_ms": json::milliseconds(self.ttl),
+            "valid_for_ms": shorten(self.ttl),
+            "waited_ms": shorten(self.sent.since(arrived)),
+        }))
+        .into_response()
     }
 }
 

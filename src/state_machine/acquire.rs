@@ -12,7 +12,10 @@ use std::sync::Arc;
 
 use super::{
     Acquire, AcquireParams, FinalState, LeaseLocation, LeaseTable, Outcome, Owner, Verdict, Waiter,
-    apply::ApplyContext, outcome::CommandError, rare_options::RareOptions, sets::Demand,
+    apply::ApplyContext,
+    outcome::{CommandError, FIRST_GRANT_VERSION},
+    rare_options::RareOptions,
+    sets::Demand,
 };
 use crate::types::{
     Mode, Name, NameSet,
@@ -88,6 +91,7 @@ impl LeaseTable {
         }
         // This is the first copy of the request; `tombstones.rs` has the proof.
         match self.acquire_first_copy(ctx, acquire, verdict) {
+            Ok(outcome) if self.version >= FIRST_GRANT_VERSION => outcome.of_first_copy(),
             Ok(outcome) => outcome,
             Err(refusal) => {
                 self.tombstones.insert(ctx.index, acquire.lease_id, FinalState::Refused);
@@ -128,9 +132,17 @@ impl LeaseTable {
                 let lease = self.names.get(name)?.holders.get(token)?;
                 if lease.options.is_any {
                     let is_listed = set.is_some_and(|set| set.is_any() && set.covers(name.as_str()));
-                    (&lease.owner, is_listed, Outcome::GrantedAny { name: name.clone(), token })
+                    (
+                        &lease.owner,
+                        is_listed,
+                        Outcome::GrantedAny { name: name.clone(), token, is_first: false },
+                    )
                 } else {
-                    (&lease.owner, set.is_none() && *name == acquire.name, Outcome::Granted { token })
+                    (
+                        &lease.owner,
+                        set.is_none() && *name == acquire.name,
+                        Outcome::Granted { token, is_first: false },
+                    )
                 }
             }
             LeaseLocation::Waiter(name, _) => {
@@ -138,7 +150,7 @@ impl LeaseTable {
             }
             &LeaseLocation::SetHolder(token) => {
                 let held = self.sets.leases.get(&token.get())?;
-                (&held.lease.owner, set == Some(&held.set), Outcome::Granted { token })
+                (&held.lease.owner, set == Some(&held.set), Outcome::Granted { token, is_first: false })
             }
             LeaseLocation::SetWaiter(order) => {
                 let waiting = self.sets.waiters.get(order)?;
@@ -280,7 +292,9 @@ impl LeaseTable {
                 token
             }
         };
-        token.map(|token| Outcome::Granted { token }).ok_or(Outcome::Refused(CommandError::OutOfTokens))
+        token
+            .map(|token| Outcome::Granted { token, is_first: false })
+            .ok_or(Outcome::Refused(CommandError::OutOfTokens))
     }
 
     /// The name of a plain request, and its use. A known name is a clone of the table's own, so the two share their text.

@@ -108,7 +108,7 @@ mod tests {
         // doesn't contain, are refused.
         assert_eq!(
             apply(&mut recovered, 1_001, acquire("x", 1, 1)),
-            Outcome::Granted { token: Token::new(11) }
+            Outcome::Granted { token: Token::new(11), is_first: false }
         );
         for (n, seen) in [(3, 1), (4, 1), (5, 900)] {
             let outcome = apply(&mut recovered, 1_002 + seen + n as u64, acquire("y", n, seen));
@@ -119,7 +119,7 @@ mod tests {
         assert_holds(&recovered, 2, 501);
         assert_eq!(
             apply(&mut recovered, 2_001, acquire("y", 6, 1_000)),
-            Outcome::Granted { token: Token::new(502) }
+            Outcome::Granted { token: Token::new(502), is_first: false }
         );
         recovered.check_invariants().unwrap();
         // Tokens never go back.

@@ -284,7 +284,7 @@ mod tests {
                     }
                     .into(),
                 }));
-                if let (true, Outcome::Granted { token }) = (leases.are_revoked, outcome) {
+                if let (true, Outcome::Granted { token, .. }) = (leases.are_revoked, outcome) {
                     let by = AgentName::new("operator").unwrap();
                     let reason = "r".repeat(REASON_BYTES_MAX);
                     apply(Command::Revoke { name: name.clone(), token, by, reason, successor: None });

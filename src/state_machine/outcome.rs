@@ -5,11 +5,17 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{Acquire, HolderInfo, LockDelayInfo, MissReason, RunInfo, SETS_VERSION};
-use crate::types::{
-    AgentName, Mode, Name, Token,
-    limits::{EXPIRE_MAX, METADATA_BYTES_MAX, PERMITS_MAX, TTL_MAX},
-    mistakes,
+use crate::{
+    codec::Since,
+    types::{
+        AgentName, Mode, Name, Token,
+        limits::{EXPIRE_MAX, METADATA_BYTES_MAX, PERMITS_MAX, TTL_MAX},
+        mistakes,
+    },
 };
+
+/// The format version from which a grant says whether this very command has made it.
+pub(super) const FIRST_GRANT_VERSION: u8 = 8;
 
 /// The result of a command.
 ///
@@ -22,7 +28,12 @@ pub(crate) enum Outcome {
     /// `Bootstrap`: it was done before. Nothing changed.
     AlreadyBootstrapped,
     /// `Acquire`: the lease id holds the name, by this command or by an earlier copy of it.
-    Granted { token: Token },
+    Granted {
+        token: Token,
+        /// See [`Outcome::of_first_copy`].
+        #[serde(with = "Since::<FIRST_GRANT_VERSION>")]
+        is_first: bool,
+    },
     /// `Acquire`: the lease id is in the queue, by this command or by an earlier copy of it.
     Queued {
         /// The position in the queue; 1 is next.
@@ -74,7 +85,13 @@ pub(crate) enum Outcome {
     /// `Acquire`: the job has run in this slot or period, or runs now. The lease id can't be used again.
     AlreadyRan(Box<RunInfo>),
     /// `Acquire` of any one of several names: the lease id holds this one.
-    GrantedAny { name: Name, token: Token },
+    GrantedAny {
+        name: Name,
+        token: Token,
+        /// See [`Outcome::of_first_copy`].
+        #[serde(with = "Since::<FIRST_GRANT_VERSION>")]
+        is_first: bool,
+    },
     /// The same as `Held` for an acquire with a set, of which this name is not free.
     SetHeld { name: Name, holder: Box<HolderInfo> },
     /// The same as `InLockDelay` for an acquire with a set.
@@ -92,6 +109,17 @@ pub(crate) enum Outcome {
     /// `Grant`: whether none of its lease ids waits any more. It is never sent either.
     #[serde(skip)]
     Swept { is_complete: bool },
+}
+
+impl Outcome {
+    /// Marks a grant to the command that has brought its lease id into the table. Every leader counts the ttl from after that
+    /// command was proposed, and not from an earlier copy. So its sender needs no renewal to know a deadline (rule L1).
+    pub(super) fn of_first_copy(mut self) -> Self {
+        if let Self::Granted { is_first, .. } | Self::GrantedAny { is_first, .. } = &mut self {
+            *is_first = true;
+        }
+        self
+    }
 }
 
 /// How a lease id ended.

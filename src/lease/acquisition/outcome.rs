@@ -42,8 +42,8 @@ pub(super) fn decide(outcome: Outcome, options: &RequestOptions) -> NextStep {
     let fail = |error| NextStep::End(NoGrant::Final(error));
 
     match outcome {
-        Outcome::Granted { token } => NextStep::AcceptGrant { token, chosen: None },
-        Outcome::GrantedAny { name, token } => NextStep::AcceptGrant { token, chosen: Some(name) },
+        Outcome::Granted { token, .. } => NextStep::AcceptGrant { token, chosen: None },
+        Outcome::GrantedAny { name, token, .. } => NextStep::AcceptGrant { token, chosen: Some(name) },
         Outcome::Queued { position } => NextStep::WaitForGrant { position },
 
         Outcome::Held(holder) => not_free(AcquireError::Held { name: name(), holder }),

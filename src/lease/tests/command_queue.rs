@@ -21,7 +21,7 @@ use crate::{
 };
 
 const SECOND: Duration = Duration::from_secs(1);
-const GRANTED: Outcome = Outcome::Granted { token: Token::new(1) };
+const GRANTED: Outcome = Outcome::Granted { token: Token::new(1), is_first: false };
 
 /// A request that waits for its answer.
 struct Asked {

@@ -343,7 +343,7 @@ fn encoding_of_a_timed_request_matches_its_golden_file() {
 #[test]
 fn encoding_of_responses_matches_golden_files() {
     let all = vec![
-        Response::Outcome(Outcome::Granted { token: token() }),
+        Response::Outcome(Outcome::Granted { token: token(), is_first: false }),
         Response::Renewed(vec![RenewResult::Extended, RenewResult::Rejected(RenewRejection::Unknown)]),
         Response::QueueStatus(QueueStatus::Waiting { position: LARGE }),
         Response::Holder(Some(Box::new(holder_info()))),

@@ -164,7 +164,7 @@ fn outcomes() -> Vec<(String, Outcome)> {
     let mut all = vec![
         Outcome::Bootstrapped,
         Outcome::AlreadyBootstrapped,
-        Outcome::Granted { token },
+        Outcome::Granted { token, is_first: false },
         Outcome::Queued { position: 2 },
         Outcome::Held(Box::new(HolderInfo {
             agent: owner("agent-a").agent,
@@ -199,8 +199,10 @@ fn outcomes() -> Vec<(String, Outcome)> {
         Outcome::NotHeld,
         Outcome::MemoryBudgetSet,
         Outcome::JobRetired,
+        Outcome::Granted { token, is_first: true },
+        Outcome::GrantedAny { name: name(), token, is_first: true },
         Outcome::AlreadyRan(Box::new(run_info())),
-        Outcome::GrantedAny { name: name(), token },
+        Outcome::GrantedAny { name: name(), token, is_first: false },
     ];
     let with_name = |outcome: &Outcome| match outcome.clone() {
         Outcome::Held(holder) => Some(Outcome::SetHeld { name: name(), holder }),
@@ -236,6 +238,8 @@ fn outcomes() -> Vec<(String, Outcome)> {
         let name = match &outcome {
             Outcome::Bootstrapped => "bootstrapped",
             Outcome::AlreadyBootstrapped => "already_bootstrapped",
+            Outcome::Granted { is_first: true, .. } => "granted_first",
+            Outcome::GrantedAny { is_first: true, .. } => "granted_any_first",
             Outcome::Granted { .. } => "granted",
             Outcome::Queued { .. } => "queued",
             Outcome::Held(_) => "held",

@@ -449,7 +449,7 @@ impl ModelState {
             return;
         }
         let response = match outcome {
-            Outcome::Granted { token } => ModelResponse::Granted(*token),
+            Outcome::Granted { token, .. } => ModelResponse::Granted(*token),
             Outcome::Queued { .. } => ModelResponse::Queued,
             _ => ModelResponse::Ended,
         };

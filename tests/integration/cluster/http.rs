@@ -1,6 +1,6 @@
 //! Leases, queries and health checks over HTTP, with real sockets (feature `http`).
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, time::Duration};
 
 use axum::{
     body::{self, Body},
@@ -9,7 +9,7 @@ use axum::{
 use hyper::service::Service as _;
 use hyper_util::service::TowerToHyperService;
 use leasehold::{
-    Token,
+    Agent, Token,
     http::{HttpApi, HttpError},
 };
 use serde_json::{Value, json};
@@ -229,34 +229,104 @@ async fn job_over_http_names_the_grant_that_it_never_saw() {
     cluster.stop_all().await;
 }
 
-/// Rule L1 for a caller that counts from before its request. It calls the routes without a socket.
+/// Calls the route without a socket, so that the time can be simulated. The request must get its lease.
+async fn acquire_at(agent: &Agent, body: &Value) -> Value {
+    let routes = TowerToHyperService::new(HttpApi::new(agent).token(TOKEN).router());
+    let request = Request::post("/v1/acquire").header("authorization", format!("Bearer {TOKEN}"));
+    let answer = routes.call(request.body(Body::from(body.to_string())).unwrap()).await.unwrap();
+    let (status, bytes) = (answer.status(), body::to_bytes(answer.into_body(), usize::MAX).await.unwrap());
+    let lease: Value = serde_json::from_slice(&bytes).unwrap();
+    assert_eq!(status, 200, "{lease}");
+    lease
+}
+
+#[tokio::test]
+async fn first_grant_over_http_takes_one_round_to_a_quorum_and_says_the_same_as_its_copy() {
+    const ROUND_TRIP: Duration = Duration::from_millis(40);
+    simulate_time();
+    let mut cluster = Cluster::start_in_process(3).await;
+    let leader = &cluster.agents[cluster.leader().await];
+    cluster.delay_all(&[], ROUND_TRIP / 2);
+
+    let requests = [
+        json!({ "name": "a" }),
+        json!({ "names": ["c"], "subtrees": ["b"] }),
+        json!({ "any_of": ["a", "d"] }),
+    ];
+    for (mut body, lease_id) in requests.into_iter().zip(LEASE_IDS) {
+        (body["agent"], body["lease_id"]) = ("shell".into(), lease_id.into());
+        let sent = Instant::now();
+        let first = acquire_at(leader, &body).await;
+        assert!(sent.elapsed() < 2 * ROUND_TRIP && first["waited_ms"] == 0, "{:?}: {first}", sent.elapsed());
+
+        // A copy counts from a renewal, which is sent after the round of its acquire.
+        let mut copy = acquire_at(leader, &body).await;
+        assert!(std::mem::replace(&mut copy["waited_ms"], 0.into()).as_u64() > Some(0), "{copy}");
+        assert_eq!(first, copy);
+    }
+    cluster.stop_all().await;
+}
+
+/// Rule L1 for the first grant, and for a later copy of its request.
+#[tokio::test]
+async fn lease_over_http_is_valid_from_each_request_that_has_got_it() {
+    simulate_time();
+    let mut cluster = Cluster::start_in_process(3).await;
+    for (copies, lease_id) in (0..2).zip(LEASE_IDS) {
+        let body = acquire_body(lease_id);
+        for _ in 0..copies {
+            acquire_at(&cluster.agents[0], &body).await;
+            tokio::time::sleep(cluster.timing.ttl / 2).await;
+        }
+
+        let sent = Instant::now();
+        let lease = acquire_at(&cluster.agents[1], &body).await;
+        let next = cluster.agents[2].acquire("orders").await.unwrap();
+        assert!(sent.elapsed() >= valid_for(&lease), "granted again after {:?}: {lease}", sent.elapsed());
+        next.release().await.unwrap();
+    }
+    cluster.stop_all().await;
+}
+
+#[tokio::test]
+async fn slow_first_grant_over_http_is_renewed() {
+    simulate_time();
+    let mut cluster = Cluster::start_in_process(3).await;
+    let leader = &cluster.agents[cluster.leader().await];
+    let mut body = acquire_body(LEASE_IDS[0]);
+    let ttl = cluster.timing.ttl_min();
+    body["ttl_ms"] = json!(ttl.as_millis());
+    cluster.delay_all(&[], ttl / 5);
+
+    let lease = acquire_at(leader, &body).await;
+    assert!(valid_for(&lease) > ttl, "{lease}");
+    cluster.stop_all().await;
+}
+
+/// For how long after its request the caller may use the lease.
+fn valid_for(lease: &Value) -> Duration {
+    Duration::from_millis(lease["waited_ms"].as_u64().unwrap() + lease["valid_for_ms"].as_u64().unwrap())
+}
+
+/// Rule L1 for a caller that counts from before its request.
 #[tokio::test]
 async fn lease_over_http_expires_only_after_its_caller_has_stopped() {
     simulate_time();
     let mut cluster = Cluster::start_in_process(3).await;
-    let routes = TowerToHyperService::new(HttpApi::new(&cluster.agents[1]).token(TOKEN).router());
     let first = cluster.agents[0].acquire("orders").await.unwrap();
     let mut body = acquire_body(LEASE_IDS[0]);
     body["wait_ms"] = 30_000.into();
-    let waiter = async {
-        let request = Request::post("/v1/acquire").header("authorization", format!("Bearer {TOKEN}"));
-        (Instant::now(), routes.call(request.body(Body::from(body.to_string())).unwrap()).await.unwrap())
-    };
+    let waiter = async { (Instant::now(), acquire_at(&cluster.agents[1], &body).await) };
     let release = async {
         cluster.wait_for_waiters(0, "orders", 1).await;
         // The wait is longer than the ttl, so the place in the queue must be renewed.
         tokio::time::sleep(cluster.timing.ttl * 3 / 2).await;
         first.release().await.unwrap();
     };
-    let ((sent, answer), ()) = tokio::join!(waiter, release);
-    let (status, bytes) = (answer.status(), body::to_bytes(answer.into_body(), usize::MAX).await.unwrap());
-    let lease: Value = serde_json::from_slice(&bytes).unwrap();
-    assert_eq!(status, 200, "{lease}");
-    let ms = |field: &str| u128::from(lease[field].as_u64().unwrap());
-    assert!(ms("waited_ms") > cluster.timing.ttl.as_millis(), "{lease}");
+    let ((sent, lease), ()) = tokio::join!(waiter, release);
+    assert!(u128::from(lease["waited_ms"].as_u64().unwrap()) > cluster.timing.ttl.as_millis(), "{lease}");
     let next = cluster.agents[2].acquire("orders").await.unwrap();
-    let valid_for = ms("waited_ms") + ms("valid_for_ms");
-    assert!(sent.elapsed().as_millis() >= valid_for, "granted again before {valid_for} ms had passed");
+    assert!(sent.elapsed() >= valid_for(&lease), "granted again after {:?}: {lease}", sent.elapsed());
     assert!(next.token() > serde_json::from_value::<Token>(lease["token"].clone()).unwrap());
     drop(next);
     cluster.stop_all().await;

@@ -74,7 +74,7 @@ impl ReferenceModel {
             if !has_same_names || lease.owner.agent != a.owner.agent {
                 return Outcome::Refused(CommandError::LeaseIdTaken);
             }
-            return self.answer(a.lease_id);
+            return self.answer(a.lease_id, false);
         }
         let tick = (self.version >= 4 && a.period_ms > 0).then(|| wall.saturating_sub(a.late_ms).max(1));
         let new = ModelLease::new(a, index, tick);
@@ -159,7 +159,7 @@ impl ReferenceModel {
             let (name, lease_id, set) = (new.name.clone(), a.lease_id, a.set.clone());
             out.push(Event::Queued { name, lease_id, owner: a.owner.clone(), ttl_ms: a.ttl_ms, set });
             self.grant_to_awaited((index, wall), &new, out);
-            return self.answer(a.lease_id);
+            return self.answer(a.lease_id, self.version >= 8);
         };
         if has_delay {
             self.end_lock_delay(&name, out);
@@ -168,16 +168,16 @@ impl ReferenceModel {
         if has_delay {
             self.grant_to_chosen_then_next((index, wall), &name, None, out);
         }
-        self.answer(a.lease_id)
+        self.answer(a.lease_id, self.version >= 8)
     }
 
     /// The answer for a lease id that was granted or queued.
-    fn answer(&self, id: LeaseId) -> Outcome {
+    fn answer(&self, id: LeaseId, is_first: bool) -> Outcome {
         match self.find(id) {
             Some(&ModelLease { token: Some(token), is_any: true, ref name, .. }) => {
-                Outcome::GrantedAny { name: name.clone(), token }
+                Outcome::GrantedAny { name: name.clone(), token, is_first }
             }
-            Some(&ModelLease { token: Some(token), .. }) => Outcome::Granted { token },
+            Some(&ModelLease { token: Some(token), .. }) => Outcome::Granted { token, is_first },
             Some(_) => Outcome::Queued { position: self.position(id) },
             None => Outcome::Refused(CommandError::OutOfTokens),
         }

@@ -169,12 +169,12 @@ fn release_grants_the_name_to_the_next_waiter_in_the_same_step() {
 #[test]
 fn retried_acquire_gets_the_same_answer() {
     let mut scenario = Scenario::with_queue(3);
-    assert_eq!(scenario.acquire(1), Outcome::Granted { token: token(1) });
+    assert_eq!(scenario.acquire(1), Outcome::Granted { token: token(1), is_first: false });
     assert_eq!(scenario.acquire(3), Outcome::Queued { position: 2 });
     scenario.cancel(2);
     assert_eq!(scenario.acquire(3), Outcome::Queued { position: 1 });
     scenario.release(1);
-    assert_eq!(scenario.acquire(3), Outcome::Granted { token: token(2) });
+    assert_eq!(scenario.acquire(3), Outcome::Granted { token: token(2), is_first: false });
 }
 
 #[test]
@@ -221,7 +221,10 @@ fn acquire_older_than_the_remembered_ids_is_refused() {
     let slow = acquire(3).with(|rest| AcquireParams { seen: 2, ..rest });
     assert_eq!(scenario.apply(Command::Acquire(slow.clone())), Outcome::TooOld { horizon: 3 });
     let fresh = slow.with(|rest| AcquireParams { seen: 3, ..rest });
-    assert_eq!(scenario.apply(Command::Acquire(fresh)), Outcome::Granted { token: token(2) });
+    assert_eq!(
+        scenario.apply(Command::Acquire(fresh)),
+        Outcome::Granted { token: token(2), is_first: false }
+    );
 }
 
 #[test]
@@ -236,7 +239,7 @@ fn acquire_that_claims_to_have_seen_its_own_index_is_refused_for_good() {
     );
     assert_eq!(
         scenario.apply(Command::Acquire(acquire(2).with(|rest| AcquireParams { seen: 3, ..rest }))),
-        Outcome::Granted { token: token(1) }
+        Outcome::Granted { token: token(1), is_first: false }
     );
 }
 
@@ -253,7 +256,7 @@ fn lease_id_in_use_is_refused_to_other_agents_and_for_other_names() {
     }
     let owner = Owner { node: NodeId::from_bits(99), ..owner("a1") };
     let through_other_node = Command::Acquire(acquire(1).with(|rest| AcquireParams { owner, ..rest }));
-    assert_eq!(scenario.apply(through_other_node), Outcome::Granted { token: token(1) });
+    assert_eq!(scenario.apply(through_other_node), Outcome::Granted { token: token(1), is_first: false });
 }
 
 #[test]
@@ -369,11 +372,14 @@ fn revoked_lease_goes_to_the_chosen_successor() {
 fn tokens_increase_over_all_names_and_after_a_second_bootstrap() {
     let mut scenario = Scenario::with_queue(1);
     let users = Acquire { name: name("users"), ..acquire(2) };
-    assert_eq!(scenario.apply(Command::Acquire(users)), Outcome::Granted { token: token(2) });
+    assert_eq!(
+        scenario.apply(Command::Acquire(users)),
+        Outcome::Granted { token: token(2), is_first: false }
+    );
     let bootstrap = Command::Bootstrap { tokens_above: Token::new(0), has_no_predecessor: false };
     assert_eq!(scenario.apply(bootstrap), Outcome::AlreadyBootstrapped);
     scenario.release(1);
-    assert_eq!(scenario.acquire(3), Outcome::Granted { token: token(3) });
+    assert_eq!(scenario.acquire(3), Outcome::Granted { token: token(3), is_first: false });
 }
 
 #[test]
@@ -419,7 +425,10 @@ fn acquire_is_refused_beyond_its_limits() {
     assert_eq!(outcome, Outcome::Refused(CommandError::Metadata { bytes: 4_097 }));
     let metadata = Bytes::from(vec![0; METADATA_BYTES_MAX]);
     let largest = acquire(1).with(|rest| AcquireParams { ttl_ms: 86_400_000, metadata, ..rest });
-    assert_eq!(scenario.apply(Command::Acquire(largest)), Outcome::Granted { token: token(1) });
+    assert_eq!(
+        scenario.apply(Command::Acquire(largest)),
+        Outcome::Granted { token: token(1), is_first: false }
+    );
     assert_eq!(
         scenario.apply(Command::Acquire(acquire(2).with(|rest| AcquireParams { ttl_ms: 1, ..rest }))),
         Outcome::Queued { position: 1 }
@@ -513,12 +522,16 @@ fn only_acquires_are_refused_beyond_the_memory_budget() {
     let set = |bytes, seen| Command::SetMemoryBudget { bytes, seen };
     assert_eq!(scenario.apply(set(3 * cost, 1)), Outcome::MemoryBudgetSet);
     let delayed = Command::Acquire(acquire(1).with(|rest| AcquireParams { lock_delay_ms: 500, ..rest }));
-    assert_eq!(scenario.apply(delayed), Outcome::Granted { token: token(1) });
+    assert_eq!(scenario.apply(delayed), Outcome::Granted { token: token(1), is_first: false });
     scenario.apply(Command::Acquire(acquire(2)));
     scenario.apply(Command::Acquire(acquire(3)));
     let used_up = |used, budget| Outcome::Refused(CommandError::MemoryUsedUp { used, budget });
     assert_eq!(scenario.apply(Command::Acquire(acquire(4))), used_up(3 * cost, 3 * cost));
-    assert_eq!(scenario.apply(Command::Acquire(acquire(1))), Outcome::Granted { token: token(1) }, "a retry");
+    assert_eq!(
+        scenario.apply(Command::Acquire(acquire(1))),
+        Outcome::Granted { token: token(1), is_first: false },
+        "a retry"
+    );
 
     // Less than what is in use: nothing ends, and everything else goes on.
     assert_eq!(scenario.apply(set(1, 2)), Outcome::MemoryBudgetSet);

@@ -135,11 +135,20 @@ fn only_plain_names_pass_a_set_again_and_again() {
 fn any_gets_the_first_free_name_or_the_first_that_becomes_free() {
     let any = |n| with_set(n, NameSet::any(["b", "a"]).unwrap());
     let mut scenario = Scenario::with_sets([]);
-    assert_eq!(scenario.ask(any(1)), Outcome::GrantedAny { name: name("b"), token: token(1) });
-    assert_eq!(scenario.ask(any(2)), Outcome::GrantedAny { name: name("a"), token: token(2) });
+    assert_eq!(
+        scenario.ask(any(1)),
+        Outcome::GrantedAny { name: name("b"), token: token(1), is_first: false }
+    );
+    assert_eq!(
+        scenario.ask(any(2)),
+        Outcome::GrantedAny { name: name("a"), token: token(2), is_first: false }
+    );
     assert_eq!(scenario.ask(any(3)), Outcome::Queued { position: 1 });
     scenario.end(2);
-    assert_eq!(scenario.ask(any(3)), Outcome::GrantedAny { name: name("a"), token: token(3) });
+    assert_eq!(
+        scenario.ask(any(3)),
+        Outcome::GrantedAny { name: name("a"), token: token(3), is_first: false }
+    );
     assert_eq!(scenario.table.waiter_count(&name("b")), 0);
 }
 
@@ -228,4 +237,21 @@ fn grant_that_closes_a_circle_lets_the_rest_of_the_line_pass() {
     scenario.ask(of_program(2, all(4, &["b", "d"])));
     scenario.end(1);
     assert_eq!(scenario.holding(), [2, 4]);
+}
+
+#[test]
+fn only_the_grant_to_the_first_copy_is_marked() {
+    let any = with_set(3, NameSet::any(["a", "c"]).unwrap());
+    let (waiter, mut scenario) = (all(4, &["a"]), Scenario::in_version(outcome::FIRST_GRANT_VERSION, []));
+    let is_first = |outcome| match outcome {
+        Outcome::Granted { is_first, .. } | Outcome::GrantedAny { is_first, .. } => is_first,
+        other => panic!("{other:?}"),
+    };
+    for request in [all(1, &["a"]), all(2, &["b", "d/"]), any] {
+        assert_eq!([request.clone(), request].map(|copy| is_first(scenario.ask(copy))), [true, false]);
+    }
+
+    scenario.ask(waiter.clone());
+    scenario.end(1);
+    assert!(!is_first(scenario.ask(waiter)), "its deadline counts from the copy that was queued");
 }

@@ -7,7 +7,7 @@ fn acquire_as(n: u128, mode: Mode) -> Command {
 }
 
 fn granted(at: u64) -> Outcome {
-    Outcome::Granted { token: token(at) }
+    Outcome::Granted { token: token(at), is_first: false }
 }
 
 fn queued(position: u64) -> Outcome {

@@ -12,7 +12,7 @@ fn tokens_grow_as_doubles_from_format_7_on() {
     let mut steps = Vec::new();
     for (n, version) in [(1, 6), (2, 6), (3, 7), (4, 7)] {
         scenario.table.raise_version(version);
-        let Outcome::Granted { token } = scenario.acquire(n) else { panic!("the name is free") };
+        let Outcome::Granted { token, .. } = scenario.acquire(n) else { panic!("the name is free") };
         steps.push(token.get() - first.get());
         scenario.release(n);
     }

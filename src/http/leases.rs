@@ -48,6 +48,8 @@
 //! request names one. Here that id would join unrelated callers, and split a caller that uses two agents. So each request names
 //! its program.
 
+mod bodies;
+
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use axum::{
@@ -59,9 +61,9 @@ use axum::{
 };
 use bytes::Bytes;
 use chrono::{DateTime, Utc};
-use serde::{Deserialize, de::IgnoredAny};
 use serde_json::json;
 
+pub(super) use self::bodies::{AcquireBody, ReleaseBody, RenewBody};
 use super::{
     Problem, Shared,
     access::HttpCaller,
@@ -69,12 +71,11 @@ use super::{
     json,
     listener::SpareConnection,
     queries::lacks_open_files,
-    request_body::{default_if_null, invalid_field, read_json},
-    whole_number::{SignedNumber, WholeNumber},
+    request_body::{invalid_field, read_json},
 };
 use crate::{
     admission::{Class, Tenant},
-    error::{AcquireError, ScheduleError, diagnostics::other_total},
+    error::{AcquireError, diagnostics::other_total},
     expiry::holder::RENEWALS_PER_TTL,
     lease::{CommandQueue, EarlyRequest, Requester},
     rpc::{Call, QueueStatus, RenewRejection, RenewResult, RequestError},
@@ -85,7 +86,7 @@ use crate::{
     },
     transport::{HttpSocket, open_files},
     types::{
-        AgentName, LeaseId, Mode, Moment, Name, NameSet, Role, SetInfo, Token, limits::REQUEST_TIMEOUT_MAX,
+        AgentName, LeaseId, Mode, Moment, Name, Role, SetInfo, Token, limits::REQUEST_TIMEOUT_MAX,
         look_alike, text,
     },
 };
@@ -96,147 +97,6 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 const TRY_AGAIN: &str = "to try again, use a new lease id; to wait, set `wait_ms`";
 /// Random ids have at least this number of different digits, except for one in 10^12.
 const LEASE_ID_DIGITS_MIN: usize = 6;
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct AcquireBody {
-    /// The lease covers this name, the `names` and the `subtrees`.
-    name: Option<String>,
-    names: Option<Vec<String>>,
-    subtrees: Option<Vec<String>>,
-    /// Instead of those: the lease is on the first of these names that is free.
-    any_of: Option<Vec<String>>,
-    /// Chosen by the caller: the same for each copy of the request.
-    lease_id: String,
-    /// The caller's name, which others see as the holder.
-    agent: String,
-    /// The program that the request belongs to, for the order of the queue. By default `agent`.
-    program: Option<String>,
-    ttl_ms: Option<WholeNumber>,
-    #[serde(default, deserialize_with = "default_if_null")]
-    wait_ms: WholeNumber,
-    #[serde(default, deserialize_with = "default_if_null")]
-    metadata: String,
-    #[serde(default, deserialize_with = "default_if_null")]
-    mode: ModeName,
-    permits: Option<WholeNumber>,
-    #[serde(default, deserialize_with = "default_if_null")]
-    lock_delay_ms: WholeNumber,
-    /// The schedule of a job.
-    cron: Option<String>,
-    timezone: Option<String>,
-    #[serde(default, deserialize_with = "default_if_null")]
-    retry_failed: bool,
-    /// The lease id of the job's last attempt, which the caller has never seen as held.
-    unused_lease_id: Option<String>,
-    /// These are refused, with the fields to write instead.
-    once_per_ms: Option<IgnoredAny>,
-    accept_repeats: Option<IgnoredAny>,
-    late_ms: Option<IgnoredAny>,
-    /// A log index that was applied before the caller chose the lease id.
-    seen: Option<WholeNumber>,
-}
-
-impl AcquireBody {
-    /// The first name of the request, and its set, unless it is for one plain name.
-    pub(super) fn requested_names(&self) -> Result<(Name, Option<NameSet>), Problem> {
-        let set = match (&self.name, &self.names, &self.subtrees, &self.any_of) {
-            (None, None, None, None) => {
-                return Err(Problem::invalid("the body needs `name`, `names`, `subtrees` or `any_of`"));
-            }
-            (Some(name), None, None, None) => {
-                return Ok((Name::new(name).map_err(invalid_field("name"))?, None));
-            }
-            (None, None, None, Some(names)) => NameSet::any(names).map_err(invalid_field("any_of"))?,
-            (name, names, subtrees, None) => {
-                NameSet::all(name.iter().chain(names.iter().flatten()), subtrees.iter().flatten()).map_err(
-                    |error| Problem::invalid(format!("`name`, `names` or `subtrees` is not valid: {error}")),
-                )?
-            }
-            (.., Some(_)) => {
-                return Err(Problem::invalid(
-                    "`any_of` asks for one of its names, so it can't be combined with `name`, `names` or `subtrees`; \
-                     send two requests",
-                ));
-            }
-        };
-        Ok((set.first().clone(), set.unless_plain()))
-    }
-
-    /// The slot of a scheduled job, by this agent's clock.
-    fn slot(&self, mode: Mode) -> Result<Option<Slot>, Problem> {
-        if self.once_per_ms.is_some() || self.accept_repeats.is_some() || self.late_ms.is_some() {
-            return Err(Problem::invalid(
-                r#"`once_per_ms`, `accept_repeats` and `late_ms` are not supported; send the job's schedule instead, as in `"cron": "0 2 * * *", "timezone": "Europe/Berlin"`"#,
-            ));
-        }
-        match &self.cron {
-            Some(_) if mode != Mode::Exclusive => Err(Problem::invalid(ScheduleError::Mode { mode })),
-            Some(expression) => due_slot(expression, self.timezone.as_deref()).map(Some),
-            None if self.timezone.is_some() => Err(Problem::invalid("`timezone` needs `cron`")),
-            None if self.retry_failed => Err(Problem::invalid("`retry_failed` needs `cron`")),
-            None => Ok(None),
-        }
-    }
-
-    pub(super) fn mode(&self) -> Result<Mode, Problem> {
-        match (&self.mode, self.permits) {
-            (ModeName::Exclusive, None) => Ok(Mode::Exclusive),
-            (ModeName::Shared, None) => Ok(Mode::Shared),
-            (ModeName::Permits, Some(of)) => {
-                Ok(Mode::Permits { of: u32::try_from(of.0).unwrap_or(u32::MAX) })
-            }
-            _ => Err(Problem::invalid(
-                r#"a semaphore needs both `"mode": "permits"` and the number of `permits`"#,
-            )),
-        }
-    }
-}
-
-#[cfg(feature = "cron")]
-fn due_slot(expression: &str, zone: Option<&str>) -> Result<Slot, Problem> {
-    let slot = crate::lease::Schedule::new(expression, zone).and_then(|schedule| schedule.due_slot());
-    slot.map_err(|error| {
-        let is_of_zone = matches!(error, ScheduleError::Zone { .. } | ScheduleError::ZoneTooLong { .. });
-        invalid_field(if is_of_zone { "timezone" } else { "cron" })(error)
-    })
-}
-
-#[cfg(not(feature = "cron"))]
-fn due_slot(_expression: &str, _zone: Option<&str>) -> Result<Slot, Problem> {
-    Err(Problem::refused(
-        "this agent was built without schedules; enable the feature `cron` of the crate leasehold",
-    ))
-}
-
-#[derive(Deserialize, Default)]
-#[serde(rename_all = "lowercase")]
-enum ModeName {
-    #[default]
-    Exclusive,
-    Shared,
-    Permits,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct RenewBody {
-    lease_id: String,
-    /// A caller may send its name with every request. The lease id alone identifies the lease.
-    #[serde(default, rename = "agent")]
-    _agent: Option<String>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct ReleaseBody {
-    lease_id: String,
-    /// The result of a scheduled job. Without one it has failed, because a waiter that gives up may not have seen its grant.
-    exit_code: Option<SignedNumber>,
-    /// As in a renewal.
-    #[serde(default, rename = "agent")]
-    _agent: Option<String>,
-}
 
 /// The cluster checks the ranges of these fields, and doesn't know their names.
 fn refusal(error: &CommandError) -> Problem {

@@ -23,6 +23,7 @@ mod cluster_events;
 mod hung_host;
 mod losses;
 mod message_times;
+mod policy;
 mod stop;
 mod waiters;
 
@@ -33,16 +34,15 @@ use std::{
 
 use tokio::sync::Notify;
 
-pub(super) use self::waiters::WaiterHandle;
 use self::{
     losses::Losses,
     message_times::{HEDGE_FLOOR_MAX, MessageTimes},
     waiters::WaiterEntry,
 };
+pub(super) use self::{policy::RenewalPolicy, waiters::WaiterHandle};
 use super::{
     EarlierLeases,
     pending_releases::PendingReleases,
-    release_rule::ReleasePolicy,
     renewal_schedule::{DueRenewals, RenewalSchedule},
     requester::Requester,
     state::LeaseState,
@@ -53,7 +53,7 @@ use crate::{
     expiry::holder::{LossReason, RENEWALS_PER_TTL},
     rpc::{Call, RenewRejection, RenewResult},
     runtime::{self, Host, clock::Clock, injected_bug::injected, watch},
-    types::{LeaseId, Moment, Name, ceil_ms, generational_map::GenerationalMap, limits::RENEW_MAX},
+    types::{LeaseId, Moment, Name, generational_map::GenerationalMap, limits::RENEW_MAX},
 };
 
 /// The longest sleep. While the machine is suspended, the clock goes on but timers don't.
@@ -122,33 +122,6 @@ enum Subject {
     },
     /// Boxed because there are far fewer waiters than leases.
     Waiter(Box<WaiterEntry>),
-}
-
-/// How the renewer treats a lease.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct RenewalPolicy {
-    /// Whether to renew it.
-    pub(super) auto_renew: bool,
-    pub(super) release: ReleasePolicy,
-    /// Whether a stop recalls it, and waits for `grace_ms`. An `Option` would make each entry larger.
-    has_grace_period: bool,
-    grace_ms: u32,
-}
-
-impl RenewalPolicy {
-    /// That of a request without options.
-    pub(super) const DEFAULT: Self =
-        Self { auto_renew: true, release: ReleasePolicy::DEFAULT, has_grace_period: false, grace_ms: 0 };
-
-    /// How long a stop waits for the work under the lease.
-    pub(super) fn grace_period(&self) -> Option<Duration> {
-        if self.has_grace_period { Some(Duration::from_millis(self.grace_ms.into())) } else { None }
-    }
-
-    pub(super) fn set_grace_period(&mut self, span: Duration) {
-        self.has_grace_period = true;
-        self.grace_ms = u32::try_from(ceil_ms(span)).unwrap_or(u32::MAX);
-    }
 }
 
 /// How a lease comes to the renewer.

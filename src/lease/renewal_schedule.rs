@@ -4,7 +4,7 @@
 //! groups, not the single renewals. This takes 16 bytes for each renewal instead of 40, and far fewer allocations.
 
 use std::{
-    collections::{BTreeMap, VecDeque, btree_map::Entry},
+    collections::{BTreeMap, VecDeque},
     time::Duration,
 };
 
@@ -23,22 +23,11 @@ const OVERFLOW: Duration = Duration::from_micros(1);
 
 #[derive(Debug)]
 struct Group {
-    /// Short leases end in about the order in which they have come, so a search from the front is short.
+    /// Never empty. Short leases end in about the order in which they have come, so a search from the front is short.
     ids: VecDeque<LeaseId>,
-    /// The shortest and the longest ttl of all renewals that have joined the group since it was empty.
+    /// The shortest and the longest ttl of all renewals that have ever joined the group.
     shortest_ttl: Duration,
     longest_ttl: Duration,
-}
-
-impl Group {
-    fn add(&mut self, id: LeaseId, ttl: Duration) {
-        if self.ids.is_empty() {
-            (self.shortest_ttl, self.longest_ttl) = (ttl, ttl);
-        }
-        self.ids.push_back(id);
-        self.shortest_ttl = self.shortest_ttl.min(ttl);
-        self.longest_ttl = self.longest_ttl.max(ttl);
-    }
 }
 
 /// The lease ids to renew with one message.
@@ -55,9 +44,6 @@ pub(super) struct DueRenewals {
 #[derive(Debug, Default)]
 pub(super) struct RenewalSchedule {
     groups: BTreeMap<Moment, Group>,
-    /// The group that has last lost all of its renewals. It stays, because the next short lease would make it again. No other
-    /// group is empty.
-    last_emptied: Option<Moment>,
     /// Empty vectors of past groups, for new groups. Otherwise one thread would free vectors while another allocates
     /// new ones, and the process would need twice the memory.
     spare: Vec<VecDeque<LeaseId>>,
@@ -66,22 +52,26 @@ pub(super) struct RenewalSchedule {
 impl RenewalSchedule {
     /// When the first renewal is due.
     pub(super) fn first(&self) -> Option<Moment> {
-        self.groups.iter().find(|(_, group)| !group.ids.is_empty()).map(|(due, _)| *due)
+        self.groups.first_key_value().map(|(due, _)| *due)
     }
 
     /// Adds a renewal for about the time `at`, and returns the exact time. The id must not be in the schedule.
     pub(super) fn add(&mut self, id: LeaseId, at: Moment, ttl: Duration) -> Moment {
-        let due = match self.groups.range_mut(at - ttl / JOIN_PER_TTL..=at + OVERFLOW).next_back() {
-            Some((due, group)) if group.ids.len() < GROUP_MAX => {
-                group.add(id, ttl);
-                return *due;
-            }
-            Some((full, _)) => at.max(*full + Duration::from_nanos(1)),
-            None => at,
-        };
-
-        let new = || Group { ids: self.spare.pop().unwrap_or_default(), shortest_ttl: ttl, longest_ttl: ttl };
-        self.groups.entry(due).or_insert_with(new).add(id, ttl);
+        let mut due = at;
+        if let Some((latest, group)) =
+            self.groups.range_mut(at - ttl / JOIN_PER_TTL..=at + OVERFLOW).next_back()
+        {
+            due =
+                if group.ids.len() < GROUP_MAX { *latest } else { at.max(*latest + Duration::from_nanos(1)) };
+        }
+        let group = self.groups.entry(due).or_insert_with(|| Group {
+            ids: self.spare.pop().unwrap_or_default(),
+            shortest_ttl: ttl,
+            longest_ttl: ttl,
+        });
+        group.ids.push_back(id);
+        group.shortest_ttl = group.shortest_ttl.min(ttl);
+        group.longest_ttl = group.longest_ttl.max(ttl);
         due
     }
 
@@ -91,18 +81,9 @@ impl RenewalSchedule {
         if let Some(at) = group.ids.iter().position(|other| other == id) {
             group.ids.swap_remove_front(at);
         }
-        if group.ids.is_empty() && self.last_emptied != Some(due) {
-            self.remove_empty_group();
-            self.last_emptied = Some(due);
-        }
-    }
-
-    fn remove_empty_group(&mut self) {
-        if let Some(due) = self.last_emptied.take()
-            && let Entry::Occupied(group) = self.groups.entry(due)
-            && group.get().ids.is_empty()
-        {
-            let empty = group.remove().ids;
+        if group.ids.is_empty() {
+            let empty = std::mem::take(&mut group.ids);
+            self.groups.remove(&due);
             self.keep_spare(empty);
         }
     }
@@ -118,8 +99,6 @@ impl RenewalSchedule {
         if self.first().is_none_or(|at| at > now) {
             return None;
         }
-        self.remove_empty_group();
-
         let mut due =
             DueRenewals { ids: Vec::new(), shortest_ttl: Duration::MAX, longest_ttl: Duration::ZERO };
         while let Some(mut first) = self.groups.first_entry() {
@@ -215,7 +194,7 @@ mod tests {
         assert_eq!(schedule.first(), None);
         let due = schedule.add(id(4), at(1_000), TTL);
         schedule.remove(&id(4), due);
-        assert_eq!(schedule.first(), None, "an empty group is never due");
+        assert_eq!(schedule.first(), None, "an empty group is removed");
     }
 
     proptest! {
@@ -233,7 +212,7 @@ mod tests {
                     1 => if let Some((due, ..)) = added.remove(&id(n)) {
                         schedule.remove(&id(n), due);
                     },
-                    _ => if let Entry::Vacant(vacant) = added.entry(id(n)) {
+                    _ => if let std::collections::btree_map::Entry::Vacant(vacant) = added.entry(id(n)) {
                         let requested = now + Duration::from_secs(secs);
                         let due = schedule.add(id(n), requested, ttl);
                         prop_assert!(due <= requested + OVERFLOW && due >= requested - ttl / JOIN_PER_TTL);
@@ -248,7 +227,6 @@ mod tests {
                     }
                 }
                 prop_assert_eq!(schedule.first(), added.values().map(|(due, ..)| *due).min());
-                prop_assert!(schedule.groups.values().filter(|group| group.ids.is_empty()).count() <= 1);
                 prop_assert!(added.values().all(|(due, ..)| *due > now));
             }
         }

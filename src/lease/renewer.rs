@@ -60,6 +60,8 @@ use crate::{
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 /// After a failure, a waiter is renewed again after this fraction of its ttl.
 const RETRIES_PER_TTL: u32 = 12;
+/// This many new entries are scheduled without the task.
+const NEW_IDS_MAX: usize = 1_024;
 
 /// See the module's documentation.
 pub(crate) struct Renewer {
@@ -83,6 +85,8 @@ struct RenewerState {
     /// The ids of the acquires that have not returned: on their way, in a queue, or granted and not yet confirmed.
     requested: GenerationalMap<LeaseId, ()>,
     schedule: RenewalSchedule,
+    /// The entries that were added since the task has last read the schedule. Most leases end before it does that again.
+    new_ids: Vec<LeaseId>,
     /// The number of the last message.
     last_message: u64,
     /// The number of the last attempt to transfer a lease.
@@ -105,6 +109,8 @@ struct RenewalEntry {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum NextRenewal {
     None,
+    /// Not yet in the schedule.
+    New,
     /// In the schedule, at this time.
     Due(Moment),
     /// In the message with this number. Responses to other messages are late.
@@ -141,19 +147,6 @@ impl RenewalEntry {
                 Some((state.next_renewal()?, state.ttl()))
             }
             Subject::Waiter(waiter) => Some((waiter.next_renewal, waiter.ttl)),
-        }
-    }
-
-    fn reschedule(&mut self, id: LeaseId, schedule: &mut RenewalSchedule, losses: &mut Losses) {
-        if let NextRenewal::Due(due) = self.next {
-            schedule.remove(&id, due);
-        }
-        self.next = match self.next_renewal() {
-            Some((at, ttl)) => NextRenewal::Due(schedule.add(id, at, ttl)),
-            None => NextRenewal::None,
-        };
-        if self.next == NextRenewal::None {
-            losses.observe(&id, self);
         }
     }
 
@@ -253,7 +246,28 @@ impl RenewerState {
     /// Puts the next renewal of the entry into the schedule.
     fn reschedule(&mut self, id: LeaseId) {
         let Some(entry) = self.entries.get_mut(&id) else { return };
-        entry.reschedule(id, &mut self.schedule, &mut self.losses);
+        if let NextRenewal::Due(due) = entry.next {
+            self.schedule.remove(&id, due);
+        }
+        entry.next = match entry.next_renewal() {
+            Some((at, ttl)) => NextRenewal::Due(self.schedule.add(id, at, ttl)),
+            None => NextRenewal::None,
+        };
+        if entry.next == NextRenewal::None {
+            self.losses.observe(&id, entry);
+        }
+    }
+
+    /// The schedule, with the new entries that still exist.
+    fn complete_schedule(&mut self) -> &mut RenewalSchedule {
+        for at in 0..self.new_ids.len() {
+            let id = self.new_ids[at];
+            if self.entries.get(&id).is_some_and(|entry| entry.next == NextRenewal::New) {
+                self.reschedule(id);
+            }
+        }
+        self.new_ids.clear();
+        &mut self.schedule
     }
 
     fn remove(&mut self, id: &LeaseId) -> Option<RenewalEntry> {
@@ -332,21 +346,25 @@ impl Renewer {
         self.lock().requested.remove(id);
     }
 
-    fn insert(&self, mut guard: MutexGuard<'_, RenewerState>, id: LeaseId, subject: Subject) {
-        let state = &mut *guard;
+    fn insert(&self, mut state: MutexGuard<'_, RenewerState>, id: LeaseId, subject: Subject) {
         state.remove(&id);
-        let mut entry = RenewalEntry { subject, next: NextRenewal::None };
-        state.longest_ttl = state.longest_ttl.max(entry.ttl());
+        let entry = RenewalEntry { subject, next: NextRenewal::New };
+        let first_renewal = entry.next_renewal();
+        state.longest_ttl = state.longest_ttl.max(first_renewal.map_or_else(|| entry.ttl(), |(_, ttl)| ttl));
         // The warning must come before the kill, also if no renewal is sent because the program hangs.
         if entry.has_watchdog() {
             state.losses.watch_deadline(&id, &entry);
         }
-
-        entry.reschedule(id, &mut state.schedule, &mut state.losses);
-        let is_before_wake = matches!(entry.next, NextRenewal::Due(at) if at < state.wakes_at);
         state.entries.insert(id, entry);
-        drop(guard);
-        if is_before_wake {
+
+        // Without a renewal, nothing wakes the task for this entry.
+        let Some((due, _)) = first_renewal else { return state.reschedule(id) };
+        if state.new_ids.len() == NEW_IDS_MAX {
+            state.complete_schedule();
+        }
+        state.new_ids.push(id);
+        if due < state.wakes_at {
+            drop(state);
             self.wake.notify_one();
         }
     }
@@ -437,7 +455,7 @@ impl Renewer {
     async fn sleep_until_due(&self, now: Moment) {
         let sleep = {
             let mut state = self.lock();
-            let sleep = state.schedule.first().map(|at| at.since(now).min(SLEEP_MAX));
+            let sleep = state.complete_schedule().first().map(|at| at.since(now).min(SLEEP_MAX));
             state.wakes_at = sleep.map_or(Moment::NEVER, |sleep| now + sleep);
             sleep
         };
@@ -451,7 +469,7 @@ impl Renewer {
     fn take_due(&self, now: Moment) -> Option<(u64, DueRenewals)> {
         let mut guard = self.lock();
         let state = &mut *guard;
-        let mut due = state.schedule.take_due(now, RENEW_MAX)?;
+        let mut due = state.complete_schedule().take_due(now, RENEW_MAX)?;
         state.last_message += 1;
         due.ids.retain(|id| {
             let Some(entry) = state.entries.get_mut(id) else { return false };
@@ -544,7 +562,7 @@ impl Renewer {
                         // This response is late, and the renewal has been scheduled again or given up. A lease needs a
                         // new place in the schedule for its new deadline. Close to the old deadline it may have had
                         // none, and would not be renewed again.
-                        NextRenewal::Due(_) | NextRenewal::None => {
+                        NextRenewal::Due(_) | NextRenewal::New | NextRenewal::None => {
                             matches!(entry.subject, Subject::Lease { .. })
                         }
                     };

@@ -61,10 +61,8 @@ impl Diagnose for NameError {
 
 /// Whether the text is ASCII without spaces and control characters, as most names are.
 pub(super) fn is_ascii_graphic(text: &str) -> bool {
-    // Unlike `all`, this lets the compiler test many bytes at once. Without the chunks, it does that only for long texts.
-    let is_graphic = |bytes: &[u8]| bytes.iter().fold(true, |all, byte| all & byte.is_ascii_graphic());
-    let (chunks, rest) = text.as_bytes().as_chunks::<8>();
-    chunks.iter().all(|chunk| is_graphic(chunk)) && is_graphic(rest)
+    // Unlike `all`, this lets the compiler test many bytes at once.
+    text.bytes().fold(true, |all, byte| all & byte.is_ascii_graphic())
 }
 
 pub(super) fn validate(what: &'static str, text: &str, max: usize) -> Result<(), NameError> {

@@ -136,23 +136,23 @@ impl<H> RecordQueue<H> {
     pub(crate) fn retain(&mut self, is_kept: &[bool]) {
         let Some(last_removed) = is_kept.iter().rposition(|is_kept| !is_kept) else { return };
         let (mut records, mut blocks) = (mem::take(&mut self.records), mem::take(&mut self.blocks));
-        let (list, block_count) = (records.make_contiguous(), blocks.len());
+        let block_count = blocks.len();
 
         // The kept records move to the front of the list. Their bytes move to new blocks, for which each old one is used again.
         let (mut position, mut kept) = (0, 0);
         while position <= last_removed
             && let Some(block) = blocks.pop_front()
         {
-            let number = list[position].block;
-            while position < list.len() && list[position].block == number {
-                if is_kept[position] {
-                    let place = self.store([list[position].bytes(&block, list.get(position + 1))]);
-                    (list[position].block, list[position].start) = place;
-                    list.swap(kept, position);
-                    kept += 1;
-                }
-                position += 1;
+            let number = records[position].block;
+            let end =
+                position + records.range(position..).take_while(|record| record.block == number).count();
+            for at in (position..end).filter(|at| is_kept[*at]) {
+                let place = self.store([records[at].bytes(&block, records.get(at + 1))]);
+                (records[at].block, records[at].start) = place;
+                records.swap(kept, at);
+                kept += 1;
             }
+            position = end;
             self.keep_spare(block);
         }
 
@@ -160,7 +160,7 @@ impl<H> RecordQueue<H> {
         self.blocks.append(&mut blocks);
         let shift = (block_count as u32).wrapping_sub(self.blocks.len() as u32);
         self.first_block = self.first_block.wrapping_add(shift);
-        list[..kept].iter_mut().for_each(|record| record.block = record.block.wrapping_add(shift));
+        records.range_mut(..kept).for_each(|record| record.block = record.block.wrapping_add(shift));
 
         records.drain(kept..position);
         self.records = records;

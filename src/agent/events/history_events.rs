@@ -230,35 +230,38 @@ impl HistoryEvents {
 
         // Names are counted one by one only in the groups with many events or a loss. A count for each would take much memory.
         let mut counts = [0_u8; NAME_GROUPS as usize];
-        self.events.headers().for_each(|summary| {
+        for summary in self.events.headers() {
             let count = &mut counts[group(summary)];
             *count = if is_loss(summary) { u8::MAX } else { count.saturating_add(1) };
-        });
+        }
         let is_counted =
-            |(_, summary): &(_, &EventSummary)| usize::from(counts[group(summary)]) > HISTORY_EVENTS_PER_NAME;
-        let counted = || self.events.headers().enumerate().rev().filter(is_counted);
+            |summary: &EventSummary| usize::from(counts[group(summary)]) > HISTORY_EVENTS_PER_NAME;
+        let mut counted = Vec::new();
+        for (position, summary) in self.events.headers().enumerate() {
+            if is_counted(summary) {
+                counted.push((position, summary));
+            }
+        }
 
         // From the latest event back: the number of events of each name so far, and the rank that its losses give it.
         let mut names = std::collections::HashMap::<u32, (usize, Option<Rank>), RandomState>::default();
-        let (mut is_surplus, mut has_loss) = (vec![false; self.len()], false);
-        counted().for_each(|(position, summary)| {
+        let mut is_surplus = vec![false; self.len()];
+        for &(position, summary) in counted.iter().rev() {
             let (count, rank) = names.entry(summary.name_hash).or_default();
             *count += 1;
             if *count > HISTORY_EVENTS_PER_NAME {
                 is_surplus[position] = true;
             } else if is_loss(summary) {
-                (*rank, has_loss) = (Some(if *count == 1 { Rank::LossAtEnd } else { Rank::LossInUse }), true);
+                *rank = Some(if *count == 1 { Rank::LossAtEnd } else { Rank::LossInUse });
             }
-        });
+        }
 
         let mut with_loss = Vec::new();
-        if has_loss {
-            for (position, summary) in counted().filter(|(position, _)| !is_surplus[*position]) {
-                let ranked = |rank| RankedEvent { rank, position, size: summary.size.into() };
-                with_loss.extend(names[&summary.name_hash].1.map(ranked));
-            }
-            with_loss.sort_by_key(|event| event.rank);
+        for (position, summary) in counted.into_iter().rev().filter(|(position, _)| !is_surplus[*position]) {
+            let ranked = |rank| RankedEvent { rank, position, size: summary.size.into() };
+            with_loss.extend(names[&summary.name_hash].1.map(ranked));
         }
+        with_loss.sort_by_key(|event| event.rank);
         Ranking { with_loss, is_surplus }
     }
 }

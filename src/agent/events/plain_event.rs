@@ -27,6 +27,7 @@ pub(super) enum PlainEvent {
 
 impl PlainEvent {
     /// Also returns its texts. `None` for any other event.
+    #[inline(always)]
     pub(super) fn new(event: &Event) -> Option<(Self, [&[u8]; 2])> {
         let name = event.name()?.as_str();
         let name_len = name.len().try_into().ok()?;

@@ -127,7 +127,9 @@ impl RecentEvents {
                 None => (Form::Value(Box::new(event.clone())), Default::default()),
             };
             self.events.push_joined(Header { origin, size: size as u32, form }, texts);
-            self.waiting.wake_for(origin.index, event);
+            if !self.waiting.is_empty() {
+                self.waiting.wake_for(origin.index, event);
+            }
         }
         self.untaken += events.len();
         if (MANY_EVENTS..MANY_EVENTS + events.len()).contains(&self.untaken) {

@@ -46,11 +46,12 @@ impl WaitingWatches {
         }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.of_names.is_empty() && self.of_prefixes.is_empty()
+    }
+
     /// Wakes the watches that may see this event of the entry with this index.
     pub(super) fn wake_for(&mut self, index: u64, event: &Event) {
-        if self.of_names.is_empty() && self.of_prefixes.is_empty() {
-            return;
-        }
         for (name, set) in event.names() {
             self.wake_matches(index, name.as_str().as_bytes(), set.is_some_and(|set| set.subtree.is_some()));
         }

@@ -449,10 +449,15 @@ impl LeaseRequest {
     /// # Errors
     /// [`AcquireError`]: each variant says whether a lease may have been granted.
     pub async fn acquire(self) -> Result<Lease, AcquireError> {
-        if !self.job.is_scheduled() {
+        self.send(true).await
+    }
+
+    /// It borrows the request, which is large.
+    pub(super) async fn send(&self, wait: bool) -> Result<Lease, AcquireError> {
+        if wait && !self.job.is_scheduled() {
             self.wait_for_default_ttl().await;
         }
-        self.start(true)?.await
+        self.start(wait)?.await
     }
 
     /// Boxed, so that the futures of a program stay small, and it doesn't compile this one.
@@ -486,7 +491,7 @@ impl LeaseRequest {
     /// # Errors
     /// [`AcquireError::Held`] contains the holder, its token and the time of the grant.
     pub async fn try_acquire(self) -> Result<Lease, AcquireError> {
-        self.start(false)?.await
+        self.send(false).await
     }
 
     pub(super) fn validate(&self, wait: bool) -> Result<Acquisition, AcquireError> {

@@ -153,7 +153,7 @@ impl ClusterHandle {
     /// # Errors
     /// [`AcquireError`]: each variant says whether a lease may have been granted.
     pub async fn acquire(&self, name: &str) -> Result<Lease, AcquireError> {
-        self.lease(name).acquire().await
+        self.lease(name).send(true).await
     }
 
     /// Acquires a lease on the name if it is free, and doesn't wait. Otherwise the same as [`acquire`](Self::acquire).
@@ -161,7 +161,7 @@ impl ClusterHandle {
     /// # Errors
     /// [`AcquireError::Held`] contains the holder.
     pub async fn try_acquire(&self, name: &str) -> Result<Lease, AcquireError> {
-        self.lease(name).try_acquire().await
+        self.lease(name).send(false).await
     }
 
     /// A request for a lease on the name, with options: ttl, timeout, metadata, sharing and more.

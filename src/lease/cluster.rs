@@ -153,7 +153,10 @@ impl ClusterHandle {
     /// # Errors
     /// [`AcquireError`]: each variant says whether a lease may have been granted.
     pub async fn acquire(&self, name: &str) -> Result<Lease, AcquireError> {
-        self.lease(name).send(true).await
+        // The future of the request's own `acquire` would copy it twice.
+        let request = self.lease(name);
+        request.wait_for_default_ttl().await;
+        request.start(true)?.await
     }
 
     /// Acquires a lease on the name if it is free, and doesn't wait. Otherwise the same as [`acquire`](Self::acquire).
@@ -161,7 +164,7 @@ impl ClusterHandle {
     /// # Errors
     /// [`AcquireError::Held`] contains the holder.
     pub async fn try_acquire(&self, name: &str) -> Result<Lease, AcquireError> {
-        self.lease(name).send(false).await
+        self.lease(name).start(false)?.await
     }
 
     /// A request for a lease on the name, with options: ttl, timeout, metadata, sharing and more.

@@ -22,6 +22,9 @@ pub(crate) enum Figure {
     AcquireP99(At),
     /// Per second, with this number of tasks.
     Pairs(At, usize),
+    /// The CPU time of the least busy node under that load, in percent of the busiest one's. A replica that has fallen behind
+    /// for good leaves its share of the cores to the others.
+    LeastBusyNode(At, usize),
     /// Per second.
     Handovers,
     /// In ms.
@@ -132,11 +135,16 @@ pub(crate) fn markdown(all: &[Results], options: &Options) -> String {
         ("idle memory, MiB", &|it| it.median(Figure::IdleMemory)),
         ("memory after the load, MiB", &|it| it.median(Figure::MemoryAfterLoad)),
     ];
+    let shares: [Column<'_>; 2] = [
+        ("64 tasks at the leader", &|it| it.median_and_range(Figure::LeastBusyNode(At::Leader, 64))),
+        ("512 tasks at the leader", &|it| it.median_and_range(Figure::LeastBusyNode(At::Leader, 512))),
+    ];
     let parts = [
         format!("Cores: {cores}. Rounds: {rounds}. Times and rates are medians, with the range in brackets."),
         table(all, "peer", &settings),
         table(all, "ms", &times),
         table(all, "per second", &rates),
+        table(all, "CPU time of the least busy node, % of the busiest", &shares),
         table(all, "all nodes together", &usage),
     ];
     let errors = all.iter().filter_map(|results| results.error.clone());

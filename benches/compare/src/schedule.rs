@@ -11,7 +11,7 @@ use std::{
 };
 
 use harness::{
-    Result,
+    Result, Samples,
     load::Latency,
     usage::{CpuMeter, resident_mib},
 };
@@ -156,7 +156,18 @@ fn pairs(
     duration: Duration,
 ) -> Result<()> {
     let Some(node) = find_node(cluster, at)? else { return Ok(()) };
+    let meters = cluster.process_ids().into_iter().map(|id| CpuMeter::start(vec![id]));
+    let meters = meters.collect::<Result<Vec<_>>>()?;
     results.add(Figure::Pairs(at, tasks), cluster.call(node, &Command::Pairs { tasks, duration })?);
+
+    let mut shares = Samples::default();
+    for meter in &meters {
+        shares.add(meter.percent()?);
+    }
+    if shares.len() > 1 {
+        let (least, most) = shares.range();
+        results.add(Figure::LeastBusyNode(at, tasks), least / most * 100.0);
+    }
     settle(cluster)
 }
 

@@ -50,7 +50,9 @@ struct Run<T> {
 impl<T> Run<T> {
     fn new(first: T, differences: &[(LeaseId, Option<&Name>)]) -> Self {
         let mut records = Vec::with_capacity(differences.len() * RECORD_BYTES);
-        let mut names = String::new();
+        let mut names = String::with_capacity(
+            differences.iter().filter_map(|(_, name)| *name).map(|name| name.as_str().len()).sum(),
+        );
         for (lease_id, name) in differences {
             let name = name.map_or("", Name::as_str);
             records.extend(lease_id.to_bits().to_le_bytes());

@@ -386,25 +386,20 @@ impl Consensus {
         }
 
         let _pending = self.proposals.check_quotas(&mut commands);
-        let mut allowed = Vec::with_capacity(commands.len());
-        let mut refusals = Vec::with_capacity(commands.len());
-        for command in commands {
-            match command {
-                Ok(entry) => {
-                    allowed.push(entry);
-                    refusals.push(None);
-                }
-                Err(refusal) => refusals.push(Some(refusal)),
-            }
-        }
-
-        // The results of the allowed commands fill the gaps between the refusals.
-        let mut proposed = self.proposals.propose(allowed).await.into_iter();
-        let results = refusals.into_iter().map(|refusal| match refusal {
-            Some(refusal) => Err(refusal),
-            None => proposed.next().unwrap_or_else(|| Err(stopped())).map_err(E::from),
+        let mut refusals = Vec::new();
+        let allowed = commands.into_iter().enumerate().filter_map(|(position, command)| {
+            command.map_err(|refusal| refusals.push((position, refusal))).ok()
         });
-        results.collect()
+        let allowed: Vec<Entry> = allowed.collect();
+
+        let count = allowed.len();
+        let proposed = self.proposals.propose(allowed).await;
+        let mut results = Vec::from_iter(proposed.into_iter().map(|result| result.map_err(E::from)));
+        results.resize_with(count, || Err(stopped().into()));
+        for (position, refusal) in refusals {
+            results.insert(position, Err(refusal));
+        }
+        results
     }
 
     /// The same for one command.

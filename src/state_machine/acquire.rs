@@ -189,7 +189,7 @@ impl LeaseTable {
             lease_id: acquire.lease_id,
             owner,
             ttl_ms: acquire.ttl_ms,
-            metadata: acquire.metadata.clone().into(),
+            metadata: (&acquire.metadata).into(),
             queued_at_index: ctx.index,
             mode: acquire.mode,
             options: self.rare_options(ctx.wall_unix_ms, acquire).into(),

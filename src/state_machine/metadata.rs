@@ -18,9 +18,9 @@ impl Metadata {
     }
 }
 
-impl From<Bytes> for Metadata {
-    fn from(bytes: Bytes) -> Self {
-        Self((!bytes.is_empty()).then(|| Box::new(bytes)))
+impl From<&Bytes> for Metadata {
+    fn from(bytes: &Bytes) -> Self {
+        Self((!bytes.is_empty()).then(|| Box::new(bytes.clone())))
     }
 }
 
@@ -32,7 +32,7 @@ impl Serialize for Metadata {
 
 impl<'de> Deserialize<'de> for Metadata {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Bytes::deserialize(deserializer).map(Self::from)
+        Bytes::deserialize(deserializer).map(|bytes| Self::from(&bytes))
     }
 }
 
@@ -44,7 +44,7 @@ mod tests {
     #[test]
     fn metadata_is_encoded_like_bytes() {
         for bytes in [Bytes::new(), Bytes::from_static(b"pid 7")] {
-            let metadata = Metadata::from(bytes.clone());
+            let metadata = Metadata::from(&bytes);
             assert_eq!((metadata.len(), metadata.to_bytes()), (bytes.len(), bytes.clone()));
             let encoded = codec::encode(&metadata);
             assert_eq!(encoded, codec::encode(&bytes));

@@ -62,7 +62,12 @@ impl Diagnose for NameError {
 /// Whether the text is ASCII without spaces and control characters, as most names are.
 pub(super) fn is_ascii_graphic(text: &str) -> bool {
     // Unlike `all`, this lets the compiler test many bytes at once.
-    text.bytes().fold(true, |all, byte| all & byte.is_ascii_graphic())
+    let is_graphic = |bytes: &[u8]| bytes.iter().fold(true, |all, byte| all & byte.is_ascii_graphic());
+
+    // It would test what is left after the whole chunks byte by byte. The last chunk covers that.
+    let bytes = text.as_bytes();
+    let Some(last) = bytes.last_chunk::<16>() else { return is_graphic(bytes) };
+    is_graphic(last) && bytes.as_chunks::<16>().0.iter().all(|chunk| is_graphic(chunk))
 }
 
 pub(super) fn validate(what: &'static str, text: &str, max: usize) -> Result<(), NameError> {
@@ -239,6 +244,14 @@ mod tests {
         assert!(long.to_string().contains("513 bytes") && long.to_string().contains("512"), "{long}");
         assert!(matches!(Name::new("a\nb"), Err(NameError::Control { at: 1, .. })));
         assert!(Name::new("ställe/№ 5").is_ok());
+    }
+
+    #[test]
+    fn control_character_is_found_at_every_position() {
+        for (before, after) in (0..40).flat_map(|before| (0..40).map(move |after| (before, after))) {
+            let name = Name::new(format!("{}\t{}", "x".repeat(before), "x".repeat(after)));
+            assert!(matches!(name, Err(NameError::Control { at, .. }) if at == before), "{before}, {after}");
+        }
     }
 
     #[test]

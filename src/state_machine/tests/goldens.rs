@@ -572,7 +572,7 @@ fn snapshot_with_a_broken_invariant_is_refused() {
         assert_eq!(broken(|f| f.leases[0].1.revocation = Some(Box::new(revocation.clone()))), 6);
     }
     assert_eq!(broken(|f| f.waiters[0].1.ttl_ms = u64::MAX), 6);
-    assert_eq!(broken(|f| f.waiters[0].1.metadata = Bytes::from(vec![0; 5_000]).into()), 6);
+    assert_eq!(broken(|f| f.waiters[0].1.metadata = (&Bytes::from(vec![0; 5_000])).into()), 6);
     assert_eq!(broken(|f| f.leases[2].1.granted_at_index = 19), 7);
     assert_eq!(broken(|f| f.lock_delays[0].1.started_at_index = 19), 7);
     assert_eq!(broken(|f| f.waiters.swap(0, 1)), 7);

@@ -230,7 +230,7 @@ async fn job_over_http_names_the_grant_that_it_never_saw() {
 }
 
 /// Calls the route without a socket, so that the time can be simulated. The request must get its lease.
-async fn acquire_at(agent: &Agent, body: &Value) -> Value {
+pub(super) async fn acquire_at(agent: &Agent, body: &Value) -> Value {
     let routes = TowerToHyperService::new(HttpApi::new(agent).token(TOKEN).router());
     let request = Request::post("/v1/acquire").header("authorization", format!("Bearer {TOKEN}"));
     let answer = routes.call(request.body(Body::from(body.to_string())).unwrap()).await.unwrap();

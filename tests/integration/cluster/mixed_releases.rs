@@ -3,15 +3,18 @@
 
 use std::{future::Future, time::Duration};
 
+use futures_util::future::try_join_all;
 use leasehold::{
     Agent, Client,
     errors::StartError,
     testing::{ARTIFICIAL_VERSION, set_newest_version, skip_tokens},
 };
+use serde_json::json;
 use tokio::runtime::{self, Handle, Runtime};
 
 use super::{
     fixture::{Cluster, builder_in_memory, free_addresses, wait_until, with_timeout},
+    http::{LEASE_IDS, acquire_at},
     load::{Load, run_on},
     upgrade::read_files,
 };
@@ -170,4 +173,28 @@ async fn client_of_the_last_release_gets_a_lease_and_an_earlier_one_is_told_to_u
 
     let refused = connect(&OtherRelease::new(FORMAT_OF_0_2_0)).await.unwrap_err();
     assert!(refused.to_string().contains("upgrade the older program"), "{refused}");
+}
+
+/// The older release can't read the mark of a first grant, and sends none.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn acquire_over_http_works_beside_the_last_release_and_after_the_switch() {
+    let last = OtherRelease::new(FORMAT_OF_0_3_0);
+    let present = Handle::current();
+    let mut cluster = Cluster::new_durable(3);
+    let releases = [&present, last.handle(), last.handle()];
+    cluster.agents = try_join_all((0..3).map(|n| start(&cluster, n, releases[n]))).await.unwrap();
+
+    for (upgraded, lease_id) in LEASE_IDS.into_iter().enumerate() {
+        if upgraded > 0 {
+            restart(&mut cluster, upgraded, &present).await;
+        }
+        let version = if upgraded == 2 { PRESENT_VERSION } else { FORMAT_OF_0_3_0 };
+        wait_until("the format", || cluster.agents[0].status().format_version == version).await;
+
+        let body = json!({ "name": lease_id, "agent": "shell", "lease_id": lease_id });
+        let lease = acquire_at(&cluster.agents[0], &body).await;
+        let holder = cluster.agents[1].holder(lease_id).await.unwrap().unwrap();
+        assert_eq!(lease["token"], holder.token.to_string());
+    }
+    cluster.stop_all().await;
 }

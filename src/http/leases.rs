@@ -14,7 +14,8 @@
 //! - The leader counts `ttl × (1 + drift)` from the arrival of a message that the agent has sent for this request.
 //!   `valid_for_ms` is `ttl × (1 − drift)`. The caller began to count earlier.
 //! - That message is the acquire, if the leader marks its grant as the first one. Any other grant proves nothing: it may have
-//!   gone to an earlier copy of the request. Then the message is a renewal, which counts also if the grant comes later.
+//!   gone to an earlier copy of the request. Then the message is a renewal, which counts also if the grant comes later. The
+//!   agent also renews after a slow answer, and for a job.
 //! - After a long wait, `valid_for_ms` may be over when the answer arrives. So the answer also has `waited_ms`: for how long
 //!   the agent had the request before it sent that message, `× (1 − drift)`. The caller may add it. While the agent's clock
 //!   advances by `w`, the caller's advances by at least `w / (1 + drift)`, which is more than `w × (1 − drift)`.

@@ -128,7 +128,7 @@ impl CancelOnDrop {
         }
     }
 
-    /// The same after the renewer has replaced the request by its lease.
+    /// Cancels nothing, because the id belongs to a lease now. The renewer has forgotten the request when it got that lease.
     pub(super) fn leave_to_lease(mut self) {
         self.acquisition = None;
     }

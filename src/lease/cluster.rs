@@ -153,7 +153,7 @@ impl ClusterHandle {
     /// # Errors
     /// [`AcquireError`]: each variant says whether a lease may have been granted.
     pub async fn acquire(&self, name: &str) -> Result<Lease, AcquireError> {
-        // The future of the request's own `acquire` would copy it twice.
+        // The same as `LeaseRequest::acquire`, whose future would hold two more copies of the large request.
         let request = self.lease(name);
         request.wait_for_default_ttl().await;
         request.start(true)?.await

@@ -112,7 +112,7 @@ impl Lease {
         Ok(self.released())
     }
 
-    /// Not in the future of its caller, which each program compiles again.
+    /// Begins the release that the program has asked for. It is no part of a future, because each program compiles those again.
     fn begin_release_by_call(&self, exit_code: Option<i32>) -> Option<Reply> {
         // An interrupted run gets no exit code, as one that has lost its lease.
         let exit_code = if self.has_seen_recall() { exit_code } else { exit_code.or(Some(0)) };

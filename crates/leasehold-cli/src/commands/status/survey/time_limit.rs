@@ -1,7 +1,8 @@
 //! [`TimeLimit`]: `status` ends in about two seconds, also if agents are silent, because health checks call it.
 //!
 //! All rounds of a survey share that time. A cluster with long timeouts or slow links gets more, and so does a
-//! process that is [held up](Stopwatch).
+//! process that is [held up](Stopwatch). The client's own timeouts, for the first connection and for each question, don't wait
+//! for that. So they still bound a survey.
 
 use std::time::Duration;
 

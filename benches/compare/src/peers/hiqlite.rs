@@ -8,6 +8,10 @@ use super::{Client, Node, Role, Storage, locked_version};
 /// hiqlite needs one. It protects nothing here.
 const SECRET: &str = "a secret for a benchmark on loopback";
 
+/// By default, hiqlite keeps one entry behind a snapshot. A follower that is behind at that moment never catches up, so only two
+/// replicas would work.
+const ENTRIES_BEHIND_SNAPSHOT: u64 = 100_000;
+
 /// The locks are a part of hiqlite's cache, which needs a list of names.
 #[derive(Debug)]
 struct OneCache;
@@ -47,6 +51,7 @@ impl Client for Hiqlite {
             cache_storage_disk: node.storage != Storage::Memory,
             ..NodeConfig::default()
         };
+        config.raft_config.max_in_snapshot_log_to_keep = ENTRIES_BEHIND_SNAPSHOT;
         if node.storage == Storage::Synced {
             config.wal_sync = LogSync::Immediate;
         }

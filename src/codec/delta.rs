@@ -37,7 +37,7 @@ pub(crate) trait Delta: Serialize + DeserializeOwned {
     fn bytes_max(&self) -> usize;
 }
 
-/// An item, and the differences of those that follow it. As a list of values, these would take three times as long to read.
+/// An item, and the differences of those that follow it. As a list of values, these would take twice as long to read.
 #[derive(Serialize, Deserialize)]
 struct Run<T> {
     first: T,
@@ -78,8 +78,10 @@ impl<T: Delta> Run<T> {
             let (name, rest) =
                 names.split_at_checked(u16::from_le_bytes([low, high]).into()).ok_or_else(misfit)?;
             names = rest;
-            let name =
-                (!name.is_empty()).then(|| Name::new(name)).transpose().map_err(|error| error.to_string())?;
+            let name = match name {
+                "" => None,
+                name => Some(Name::new(name).map_err(|error| error.to_string())?),
+            };
             let lease_id = LeaseId::from_bits(u128::from_le_bytes(lease_id));
             let item = items[first].patched(lease_id, name).ok_or_else(misfit)?;
 

@@ -308,7 +308,9 @@ impl LeaseTable {
             taken = take(Arc::make_mut(state));
             state.is_unused()
         });
-        if let Some(state) = unused.filter(|_| self.spare_states.len() < ACQUIRES_IN_FLIGHT_MAX) {
+        if let Some(state) = unused
+            && self.spare_states.len() < ACQUIRES_IN_FLIGHT_MAX
+        {
             self.spare_states.push(state);
         }
         taken

@@ -42,6 +42,7 @@ struct Request {
     permits: Option<u32>,
     is_job: bool,
     watchdog: bool,
+    hold_at_most: Option<u64>,
     yields: bool,
     program: Option<String>,
 }
@@ -62,6 +63,9 @@ impl Request {
         if self.watchdog {
             request = request.watchdog();
         }
+        if let Some(seconds) = self.hold_at_most {
+            request = request.hold_at_most(Duration::from_secs(seconds));
+        }
         if self.yields {
             request = request.yield_to(Waiters::any().after(Duration::ZERO));
         }
@@ -81,6 +85,7 @@ enum Operation {
     Queue(Vec<Request>),
     Leave(),
     Leases(String, usize),
+    Jobs(String, usize),
     Holder(String),
     Watch(String, u64, usize),
     Elect(String, usize),
@@ -147,6 +152,7 @@ impl Caller {
             }
             Operation::Leave() => self.queued.shutdown().await,
             Operation::Leases(prefix, count) => assert_eq!(count_leases(client, &prefix).await?, count),
+            Operation::Jobs(prefix, count) => assert_eq!(client.jobs(&prefix).await?.len(), count),
             Operation::Holder(name) => assert!(client.holder(&name).await?.is_some()),
             Operation::Watch(prefix, since, count) => {
                 let mut changes = client.watch_prefix(&prefix).await?.since(since);

@@ -3,9 +3,10 @@
 | operation | does |
 | --- | --- |
 | `pair`, `crowd` | acquire and release one request, or many at the same time |
+| `pairs` | gives each request a thread or task, which makes so many pairs |
 | `hold` | acquires, and keeps the leases. HTTP and the CLI leave that to another client |
 | `queue`, `leave` | acquire in the background; cancel that. A lease that yields is acquired again after each recall |
-| `leases`, `holder`, `locked`, `watch` | read, and check the answer |
+| `leases`, `jobs`, `holder`, `locked`, `watch` | read, and check the answer |
 | `elect` | starts observers, and campaigns until each has seen the leader |
 | `loops`, `begun` | start a loop for each name, whose work lasts until its recall; wait until so many have begun |
 | `connect`, `local` | make a pair with a new client, of these addresses or of the local cluster |
@@ -35,6 +36,7 @@ from urllib.parse import urlencode
 import leasehold
 import psycopg
 import redis
+import redis.asyncio
 from http_agent import HttpAgent
 from http_client import HttpClient
 from processes import SHARED_VARIABLES, clean_environment
@@ -62,6 +64,7 @@ class Request(NamedTuple):
     permits: int | None = None
     is_job: bool = False
     watchdog: bool = False
+    hold_at_most: int | None = None
     yields: bool = False
     program: str | None = None
 
@@ -155,6 +158,36 @@ class Caller:
     def crowd(self, requests: list[Request]) -> None:
         in_threads(partial(self.time, "pair"), requests)
 
+    def pairs(self, requests: list[Request], count: int) -> None:
+        in_threads(lambda request: [self.time("pair", request) for _ in range(count)], requests)
+
+
+class InEventLoop(Caller):
+    """Its event loop has a thread, so that its tasks go on between the operations."""
+
+    def __init__(self, site: Site) -> None:
+        super().__init__(site)
+        self.loop = asyncio.new_event_loop()
+        threading.Thread(target=self.loop.run_forever, daemon=True).start()
+
+    def time(self, operation: str, *arguments: Any) -> float:
+        async def execute() -> float:
+            began = time.perf_counter()
+            await getattr(self, operation)(*arguments)
+            return time.perf_counter() - began
+
+        return asyncio.run_coroutine_threadsafe(execute(), self.loop).result()
+
+    async def crowd(self, requests: list[Request]) -> None:
+        await asyncio.gather(*map(self.pair, requests))
+
+    async def pairs(self, requests: list[Request], count: int) -> None:
+        async def repeat(request: Request) -> None:
+            for _ in range(count):
+                await self.pair(request)
+
+        await asyncio.gather(*map(repeat, requests))
+
 
 class Rust(Caller):
     """`caller.rs` has the operations, and times them itself."""
@@ -185,6 +218,7 @@ class Python(Caller):
             "permits": request.permits,
             "cron": JOB_SCHEDULE if request.is_job else None,
             "watchdog": request.watchdog,
+            "hold_at_most": request.hold_at_most,
             "yield_to": request.yields,
             "yield_after": 0,
             "program": request.program,
@@ -244,6 +278,9 @@ class Threads(Python):
 
     def leases(self, prefix: str, count: int) -> None:
         assert len(self.client.leases(prefix)) == count
+
+    def jobs(self, prefix: str, count: int) -> None:
+        assert len(self.client.jobs(prefix)) == count
 
     def holder(self, name: str) -> None:
         assert self.client.holder(name)
@@ -323,30 +360,12 @@ class Threads(Python):
         self.client.close()
 
 
-class Asyncio(Python):
-    """Its event loop has a thread, so that its tasks go on between the operations."""
-
+class Asyncio(InEventLoop, Python):
     title = "asyncio"
-
-    def __init__(self, site: Site) -> None:
-        super().__init__(site)
-        self.loop = asyncio.new_event_loop()
-        threading.Thread(target=self.loop.run_forever, daemon=True).start()
-
-    def time(self, operation: str, *arguments: Any) -> float:
-        async def execute() -> float:
-            began = time.perf_counter()
-            await getattr(self, operation)(*arguments)
-            return time.perf_counter() - began
-
-        return asyncio.run_coroutine_threadsafe(execute(), self.loop).result()
 
     async def pair(self, request: Request) -> None:
         async with self.lock(request):
             pass
-
-    async def crowd(self, requests: list[Request]) -> None:
-        await asyncio.gather(*map(self.pair, requests))
 
     async def hold(self, requests: list[Request]) -> None:
         await self.hold_in_tasks(requests)
@@ -366,6 +385,9 @@ class Asyncio(Python):
 
     async def leases(self, prefix: str, count: int) -> None:
         assert len(await self.client.aleases(prefix)) == count
+
+    async def jobs(self, prefix: str, count: int) -> None:
+        assert len(await self.client.ajobs(prefix)) == count
 
     async def holder(self, name: str) -> None:
         assert await self.client.aholder(name)
@@ -496,11 +518,15 @@ class Cli(Command):
         flags = [f"--subtree={root}" for root in request.subtrees]
         flags += ["--any"] * request.is_any + ["--shared"] * request.shared + ["--watchdog"] * request.watchdog
         flags += [f"--permits={request.permits}"] if request.permits else []
+        flags += [f"--hold-at-most={request.hold_at_most}s"] if request.hold_at_most else []
         flags += [f"--cron={JOB_SCHEDULE}"] if request.is_job else []
         self.leasehold("run", *request.names, *flags, "--", "true")
 
     def leases(self, prefix: str, count: int) -> None:
         assert self.leasehold("leases", prefix, "--json").count(b"\n") == count
+
+    def jobs(self, prefix: str, count: int) -> None:
+        assert self.leasehold("jobs", prefix, "--json").count(b"\n") == count
 
     def holder(self, name: str) -> None:
         self.leasehold("holder", name)
@@ -555,6 +581,18 @@ class Redis(Caller):
 
     def leases(self, prefix: str, count: int) -> None:
         assert len(self.client.mget(set(self.client.scan_iter(f"{prefix}*", count=1000)))) == count
+
+
+class AsyncRedis(InEventLoop):
+    title = "redis.asyncio"
+
+    def __init__(self, site: Site) -> None:
+        super().__init__(site)
+        self.client = redis.asyncio.Redis.from_url(f"redis://{os.environ['LEASEHOLD_REDIS']}", max_connections=1000)
+
+    async def pair(self, request: Request) -> None:
+        async with self.client.lock(request.names[0], timeout=TTL_SECONDS, sleep=REDIS_POLL_SECONDS):
+            pass
 
 
 def encoded(text: str) -> str:
@@ -638,4 +676,4 @@ class Flock(Command):
             fcntl.flock(os.open(self.file(request), os.O_CREAT), fcntl.LOCK_SH if request.shared else fcntl.LOCK_EX)
 
 
-CALLERS = [Rust, Threads, Asyncio, Http, Cli, Redis, Etcd, Etcdctl, Flock]
+CALLERS = [Rust, Threads, Asyncio, Http, Cli, Redis, AsyncRedis, Etcd, Etcdctl, Flock]

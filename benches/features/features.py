@@ -8,16 +8,32 @@ from functools import partial
 from statistics import median
 from typing import Any, NamedTuple
 
-from callers import Asyncio, Caller, Cli, Etcd, Etcdctl, Flock, Http, Redis, Request, Rust, Threads
+from callers import (
+    Asyncio,
+    AsyncRedis,
+    Caller,
+    Cli,
+    Etcd,
+    Etcdctl,
+    Flock,
+    Http,
+    Redis,
+    Request,
+    Rust,
+    Threads,
+)
 
 LIBRARIES = (Rust, Threads, Asyncio)
 OURS = (*LIBRARIES, Http, Cli)
+ALL = (*OURS, Redis, Etcd, Etcdctl, Flock)
 
 # A short operation is repeated until it has reached one of these.
 REPEATS_MAX = 200
 REPEAT_SECONDS = 0.4
 # The longest wait that a user must not notice.
 PROMPT_SECONDS = 0.1
+# Of all callers together, when the CPU time is measured.
+PAIRS = 4096
 
 
 class Feature(NamedTuple):
@@ -55,8 +71,18 @@ def pair(request: Request, caller: Caller) -> list[float]:
 
 
 def pair_beside(request: Request, caller: Caller, size: int) -> list[float]:
-    caller.time("hold", each("held", size, watchdog=request.watchdog))
+    caller.time("hold", each("held", size, watchdog=request.watchdog, hold_at_most=request.hold_at_most))
     return pair(request, caller)
+
+
+def cpu_time(caller: Caller, size: int) -> list[float]:
+    """That of all threads of this process. The servers have processes of their own."""
+    requests = each("own", size)
+    caller.time("pairs", requests, 1)
+
+    began = time.process_time()
+    caller.time("pairs", requests, PAIRS // size)
+    return [(time.process_time() - began) / PAIRS]
 
 
 def pair_among_holders(caller: Caller, size: int, **options: Any) -> list[float]:
@@ -69,10 +95,19 @@ def pair_of_set(field: str, caller: Caller, size: int, **options: Any) -> list[f
     return pair(Request(**{field: names("set", size)}, **options), caller)
 
 
-def job(caller: Caller, size: int) -> list[float]:
+def run_jobs(caller: Caller, size: int) -> None:
     # A new cluster doesn't run the slot in which it was formed.
     time.sleep(1)
     caller.other.time("crowd", each("past", size, is_job=True))
+
+
+def job_list(caller: Caller, size: int) -> list[float]:
+    run_jobs(caller, size)
+    return repeated(partial(caller.time, "jobs", f"past-{size}/", size))
+
+
+def job(caller: Caller, size: int) -> list[float]:
+    run_jobs(caller, size)
     return repeated(lambda: caller.time("pair", Request([f"job/{time.monotonic_ns()}"], is_job=True)))
 
 
@@ -207,9 +242,10 @@ def local(caller: Caller, size: int) -> list[float]:
 
 
 FEATURES = [
-    Feature(("a pair, beside N leases",), (10, 1000), partial(pair_beside, Request(["free"])), (Caller,)),
-    Feature(("N callers, a name each",), (10, 100), partial(crowd, partial(each, "own")), (Caller,), grows=True),
-    Feature(("N callers for one name",), (10, 100), partial(crowd, for_one_name), (Caller,), grows=True),
+    Feature(("a pair, beside N leases",), (10, 1000), partial(pair_beside, Request(["free"])), ALL),
+    Feature(("N callers, a name each",), (10, 100), partial(crowd, partial(each, "own")), ALL, grows=True),
+    Feature(("N callers for one name",), (10, 100), partial(crowd, for_one_name), ALL, grows=True),
+    Feature(("the CPU time of N callers for a pair",), (1, 64), cpu_time, (Threads, Asyncio, Redis, AsyncRedis)),
     Feature(("a shared pair, beside N readers",), (10, 500), partial(pair_among_holders, shared=True), (*OURS, Flock)),
     Feature(("a permit, beside N permits",), (10, 500), partial(pair_among_holders, permits=1000), OURS),
     Feature(
@@ -218,7 +254,14 @@ FEATURES = [
         partial(pair_beside, Request(["free"], watchdog=True)),
         (*LIBRARIES, Cli),
     ),
+    Feature(
+        ("a pair with `hold_at_most`, beside N such leases",),
+        (10, 10_000),
+        partial(pair_beside, Request(["free"], hold_at_most=600)),
+        (*LIBRARIES, Cli),
+    ),
     Feature(("a scheduled job, beside N past runs",), (50, 5000), job, OURS),
+    Feature(("a list of N jobs",), (50, 5000), job_list, (*LIBRARIES, Cli), grows=True),
     Feature(("N loops begin", "another replica takes them over"), (2, 100), loops, (*LIBRARIES, Cli), grows=True),
     Feature(("a set of N names",), (10, 1024), partial(pair_of_set, "names"), OURS, grows=True),
     Feature(("a set of N subtrees",), (10, 1024), partial(pair_of_set, "subtrees"), OURS, grows=True),

@@ -214,6 +214,42 @@ def test_request_looks_at_few_of_many_own_leases_on_its_name(
     assert "already holds" in str(timeout_error(client, name))
 
 
+def test_lease_that_ends_before_the_next_request_is_never_indexed(
+    client: Client, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    indexed, add = [], _owners._Holdings.add
+    monkeypatch.setattr(_owners._Holdings, "add", lambda *args: indexed.append(args[1][0]) or add(*args))
+
+    def work() -> None:
+        with client.lock(f"{name}/outer", ttl=LONG):
+            for _ in range(3):
+                with client.lock(f"{name}/inner", ttl=LONG):
+                    pass
+
+    with ThreadPoolExecutor() as pool:
+        pool.submit(work).result()
+    assert indexed == [f"{name}/outer"]
+
+
+def test_tasks_without_a_further_request_leave_few_records(
+    client: Client, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_owners, "_UNINDEXED_MAX", 4)
+
+    async def pair(number: int) -> None:
+        async with client.lock(f"{name}/{number}", ttl=LONG):
+            pass
+
+    async def work() -> None:
+        async with client.lock(name, ttl=LONG):
+            await asyncio.gather(*map(pair, range(20)))
+            assert len(_owners._holdings[_owners.current_thread()]._unindexed) <= 4
+            assert "already holds" in str(timeout_error(client, name))
+
+    with ThreadPoolExecutor() as pool:
+        pool.submit(asyncio.run, work()).result()
+
+
 def test_permit_waits_for_its_owner_only_if_that_has_all_permits(client: Client, other: Client, name: str) -> None:
     lock = client.lock(name, permits=30, ttl=LONG)
     held = [lock.acquire() for _ in range(30)]

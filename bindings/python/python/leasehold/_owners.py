@@ -9,7 +9,7 @@ import asyncio
 import math
 import threading
 import weakref
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ._greenlets import current_greenlet
@@ -19,6 +19,8 @@ if TYPE_CHECKING:
     from ._lease import Lease
 
 _PRUNE_AFTER_MIN = 64
+_UNINDEXED_MAX = 1024
+"""A task may make no further request."""
 _SAMPLE_SIZE = 8
 """How many of its own leases on one name a request looks at. One is enough, unless it is of another cluster."""
 _OUTER_BLOCKS = object()
@@ -62,11 +64,11 @@ class Owner(NamedTuple):
 
     def record(self, lease: Lease, mode: Mode, *, has_block: bool) -> None:
         """Notes that the current owner has acquired the lease."""
-        holding = _Holding(weakref.ref(lease), mode)
+        thread = self.thread()
+        if (holdings := _holdings.get(thread)) is None:
+            holdings = _holdings[thread] = _Holdings()
         task = _OUTER_BLOCKS if has_block and self.task is None else self.task
-        holdings = _holdings.setdefault(self.thread(), _Holdings())
-        for part in _parts(Names(tuple(lease.names), tuple(lease.subtrees))):
-            holdings.add(part, task, holding)
+        holdings.add_later(task, _Holding(weakref.ref(lease), mode))
 
     def leases_in_the_way(
         self, names: Names, mode: Mode, *, blocks_thread: bool
@@ -75,6 +77,10 @@ class Owner(NamedTuple):
         holdings = _holdings.get(self.thread())
         if holdings is None:
             return None
+        holdings.catch_up(None if blocks_thread else (self.task, _OUTER_BLOCKS))
+        if holdings.is_empty():
+            return None
+
         tokens: list[int] = []
         common_name = ""
         for part in _parts(names):
@@ -169,7 +175,8 @@ def _roots_above(name: str) -> Iterator[str]:
 class _Holdings:
     """The leases that one thread or greenlet has acquired. No other one uses this object, so it needs no lock.
 
-    A request looks only at the leases that overlap it, so its cost doesn't grow with the others.
+    A request looks only at the leases that overlap it, so its cost doesn't grow with the others. Most leases end before
+    their owner's next request, so a lease enters the index only then.
     """
 
     def __init__(self) -> None:
@@ -177,6 +184,27 @@ class _Holdings:
         self._below: dict[str, dict[_Part, _ByTask]] = {}
         """For each root, the entries of `_by_part` that are below it."""
         self._additions_until_pruning = _PRUNE_AFTER_MIN
+        self._unindexed: _ByTask = {}
+        self._unindexed_count = 0
+
+    def add_later(self, task: object, holding: _Holding) -> None:
+        if self._unindexed_count >= _UNINDEXED_MAX:
+            self.catch_up(None)
+        self._unindexed.setdefault(task, []).append(holding)
+        self._unindexed_count += 1
+
+    def catch_up(self, tasks: Iterable[object] | None) -> None:
+        """Adds the valid leases of these tasks to the index, or those of all."""
+        for task in list(self._unindexed) if tasks is None else tasks:
+            for holding in self._unindexed.pop(task, ()):
+                self._unindexed_count -= 1
+                if (lease := holding.lease()) is not None and holding.valid_token() is not None:
+                    for part in _parts(Names(tuple(lease.names), tuple(lease.subtrees))):
+                        self.add(part, task, holding)
+
+    def is_empty(self) -> bool:
+        """Whether the index is."""
+        return not self._by_part
 
     def overlapping(self, part: _Part) -> Iterator[tuple[str, _ByTask]]:
         """The holdings that have a name in common with the part, each with that name."""

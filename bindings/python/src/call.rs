@@ -62,9 +62,21 @@ struct Progress {
 
 impl Progress {
     fn wake(&self, waiting: Option<u64>) {
-        self.has_ended.notify_all();
-        if let Some(key) = waiting {
-            self.events.add_ended(key);
+        match waiting {
+            Some(key) => self.events.add_ended(key),
+            None => self.has_ended.notify_all(),
+        }
+    }
+
+    /// What has ended the call. `None` if it still runs after this time.
+    fn take_end(&self, within: Duration) -> Option<State> {
+        let is_running = |state: &mut State| matches!(state, State::Running(_));
+        let waited = self.has_ended.wait_timeout_while(lock(&self.state), within, is_running);
+        let (mut state, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        match &*state {
+            State::Running(_) => None,
+            State::Cancelled => Some(State::Cancelled),
+            _ => Some(std::mem::replace(&mut *state, State::Taken)),
         }
     }
 }
@@ -220,20 +232,10 @@ impl Call {
         let mut interval = SIGNAL_INTERVAL;
         loop {
             let left = deadline.map_or(interval, |deadline| deadline.duration_since(now()));
-            let state = py.detach(|| {
-                let is_running = |state: &mut State| matches!(state, State::Running(_));
-                let waited = progress.has_ended.wait_timeout_while(
-                    lock(&progress.state),
-                    left.min(interval),
-                    is_running,
-                );
-                let (mut state, _) = waited.unwrap_or_else(PoisonError::into_inner);
-                match &*state {
-                    State::Running(_) => None,
-                    State::Cancelled => Some(State::Cancelled),
-                    _ => Some(std::mem::replace(&mut *state, State::Taken)),
-                }
-            });
+            // An event loop only fetches the result. Without the GIL, it would have to wait for another thread's turn.
+            let has_ended = !matches!(*lock(&progress.state), State::Running(_));
+            let take_end = || progress.take_end(left.min(interval));
+            let state = if has_ended { take_end() } else { py.detach(take_end) };
             match state {
                 Some(State::Ended(make_result)) => {
                     return make_result(py).inspect_err(|_| pause_at_exit(py));
@@ -260,7 +262,7 @@ impl Call {
         }
     }
 
-    /// Makes `next_events` return this key when the call has ended.
+    /// Makes `next_events` return this key when the call has ended, instead of waking a thread in `wait`.
     fn notify(&self, key: u64) -> PyResult<()> {
         let progress = &self.running()?.progress;
         let mut state = lock(&progress.state);

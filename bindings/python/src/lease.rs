@@ -31,7 +31,7 @@ use crate::{
     connection::Connection,
     errors::{Failure, lost_by_fork, rejected, to_python},
     handle::duration,
-    process::{ProcessBound, lock},
+    process::{Process, ProcessBound, lock},
     reports::WaiterFields,
     terms::TermEnd,
     waiter_tests::WaiterTests,
@@ -410,6 +410,19 @@ impl Lease {
             shared.ended().await;
             Ok::<_, leasehold::Error>(())
         })
+    }
+
+    /// Makes `next_events` return this key if the lease ends before the program gives it up.
+    fn notify_loss(&self, py: Python<'_>, key: u64) -> PyResult<()> {
+        let (shared, process) = (self.shared(py)?.clone(), Process::current(py)?);
+        // Boxed for the same reason as the task of a `Call`.
+        process.runtime.spawn(Box::pin(async move {
+            shared.ended().await;
+            if !shared.is_given_up.load(Ordering::Acquire) {
+                process.events.add_ended(key);
+            }
+        }));
+        Ok(())
     }
 
     /// Whether the lease must be given back. A forked child has none.

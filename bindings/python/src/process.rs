@@ -196,8 +196,14 @@ pub(crate) struct Events {
 
 impl Events {
     pub(crate) fn add_ended(&self, key: u64) {
-        lock(&self.ended).push(key);
-        self.has_some.notify_all();
+        let mut ended = lock(&self.ended);
+        ended.push(key);
+
+        // Each notification is a system call, and the first one is enough.
+        if ended.len() == 1 {
+            drop(ended);
+            self.has_some.notify_all();
+        }
     }
 }
 

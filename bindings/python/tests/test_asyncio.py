@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
+from contextlib import closing, suppress
+from functools import partial
 
 import leasehold
 import pytest
 from conftest import LONG, PATIENCE, Agents, wait_for_waiters
-from leasehold import Client
+from leasehold import Client, _events
 
 
 def test_hundred_tasks_take_turns(agents: Agents, name: str) -> None:
@@ -31,6 +32,19 @@ def test_hundred_tasks_take_turns(agents: Agents, name: str) -> None:
             assert not await lock.alocked()
 
     asyncio.run(work())
+
+
+def test_calls_that_end_together_wake_their_loop_once() -> None:
+    loop, woken, wakings = asyncio.new_event_loop(), [], []
+    with closing(loop):
+        keys = [_events.begin_wait(loop, partial(woken.append, number), lambda: None) for number in range(3)]
+        _events.end_wait(keys[1])
+
+        loop.call_soon_threadsafe = wakings.append
+        _events._deliver(keys)
+        (wake_all,) = wakings
+        wake_all()
+    assert woken == [0, 2]
 
 
 def test_cancelled_task_leaves_the_queue(client: Client, other: Client, name: str) -> None:

@@ -30,11 +30,11 @@ _FINALIZING_SECONDS = 15.0
 
 
 class _LoopWait(NamedTuple):
-    """An event loop's wait for a native call."""
+    """An event loop's wait for a native event."""
 
     loop: asyncio.AbstractEventLoop
+    wake: Callable[[], object]
     abandon: Callable[[], object]
-    """Cleans up if the loop is closed first."""
 
 
 _keys = itertools.count()
@@ -71,15 +71,35 @@ def _start_threads() -> None:
 def _handle_events() -> None:
     swept = time.monotonic()
     while True:
-        for key in _native.next_events():
-            callback = _callbacks.pop(key, None)
-            if callback is not None:
-                _call(callback)
+        _deliver(_native.next_events())
         if time.monotonic() - swept >= _SWEEP_SECONDS:
             _call(_abandon_closed_loops)
             _call(_held_leases.sweep)
             swept = time.monotonic()
-        callback = None  # It can refer to a task.
+
+
+def _deliver(keys: list[int]) -> None:
+    by_loop: dict[asyncio.AbstractEventLoop, list[_LoopWait]] = {}
+    for key in keys:
+        if (waiting := _loop_waits.get(key)) is not None:
+            by_loop.setdefault(waiting.loop, []).append(waiting)
+        elif (callback := _callbacks.pop(key, None)) is not None:
+            _call(callback)
+
+    # Each waking of a loop is a system call, and hands the GIL over.
+    for loop, waits in by_loop.items():
+        _call(partial(_wake_loop, loop, waits))
+
+
+def _wake_loop(loop: asyncio.AbstractEventLoop, waits: list[_LoopWait]) -> None:
+    def wake_all() -> None:
+        for waiting in waits:
+            waiting.wake()
+
+    try:
+        loop.call_soon_threadsafe(wake_all)
+    except RuntimeError:
+        _abandon_closed_loops()
 
 
 def _call(function: Callable[[], object]) -> None:
@@ -93,7 +113,6 @@ def _call(function: Callable[[], object]) -> None:
 def _abandon_closed_loops() -> None:
     for key, waiting in _loop_waits.copy().items():
         if waiting.loop.is_closed() and _loop_waits.pop(key, None) is not None:
-            _callbacks.pop(key, None)
             waiting.abandon()
 
 
@@ -147,44 +166,26 @@ def _wait_while_finalizing(call: _native.Call[_T]) -> _T:
         ) from None
 
 
-def on_end(
-    call: _native.Call[_T], callback: Callable[[], None], on_closed_loop: Callable[[], None] | None = None
-) -> Callable[[], None]:
-    """Calls `callback` in the running event loop when the native call has ended.
+def begin_wait(loop: asyncio.AbstractEventLoop, wake: Callable[[], object], abandon: Callable[[], object]) -> int:
+    """Returns a key for a native event, after which `wake` runs in the event loop. The caller must call `end_wait`.
 
-    Returns a function that the caller must call in the end. It cancels the call, unless its result was taken. If the
-    loop is closed before that, another thread cancels the call, and calls `on_closed_loop`.
+    If the loop is closed before that, another thread calls `abandon`.
     """
     _forks.notice()
-    loop = asyncio.get_running_loop()
+    _start_threads()
     key = next(_keys)
+    _loop_waits[key] = _LoopWait(loop, wake, abandon)
+    return key
 
-    def wake() -> None:
-        try:
-            loop.call_soon_threadsafe(callback)
-        except RuntimeError:
-            call.cancel()  # The loop was closed.
 
-    def abandon() -> None:
-        call.cancel()
-        if on_closed_loop is not None:
-            on_closed_loop()
-
-    def stop() -> None:
-        call.cancel()
-        _callbacks.pop(key, None)
-        _loop_waits.pop(key, None)
-
-    _loop_waits[key] = _LoopWait(loop, abandon)
-    _subscribe(call, key, wake)
-    return stop
+def end_wait(key: int) -> None:
+    """`wake` may still run once, if its event has come."""
+    _loop_waits.pop(key, None)
 
 
 def on_close(loop: asyncio.AbstractEventLoop, callback: Callable[[], object]) -> Callable[[], object]:
     """Calls `callback` in another thread if the event loop is closed. Returns a function that ends this."""
-    key = next(_keys)
-    _loop_waits[key] = _LoopWait(loop, callback)
-    return partial(_loop_waits.pop, key, None)
+    return partial(end_wait, begin_wait(loop, lambda: None, callback))
 
 
 def call_at_end(call: _native.Call[_T], callback: Callable[[], object]) -> None:
@@ -194,8 +195,7 @@ def call_at_end(call: _native.Call[_T], callback: Callable[[], object]) -> None:
 
 async def result(call: _native.Call[_T], timeout: float | None = None) -> _T:
     """Waits for the result of a native call. If the asyncio task is cancelled, so is the call."""
-    stop: Callable[[], object] = call.cancel
-    timer = None
+    key = timer = None
     try:
         if sys.is_finalizing():
             return wait(call, timeout)
@@ -206,12 +206,15 @@ async def result(call: _native.Call[_T], timeout: float | None = None) -> _T:
             if not ended.done():
                 ended.set_result(None)
 
-        stop = on_end(call, wake)
+        key = begin_wait(loop, wake, call.cancel)
+        call.notify(key)
         if timeout is not None:
             timer = loop.call_later(timeout, wake)
         await ended
         return call.wait(0)
     finally:
-        stop()
+        call.cancel()
+        if key is not None:
+            end_wait(key)
         if timer is not None:
             timer.cancel()

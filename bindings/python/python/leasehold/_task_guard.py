@@ -20,7 +20,8 @@ class TaskGuard:
         self._cancelling = _cancelling(task)
         self._has_cancelled = False
         self._has_ended = False
-        self._stop = _events.on_end(lease.lost(), self._cancel_task, self._release_if_stranded)
+        self._key = _events.begin_wait(task.get_loop(), self._cancel_task, self._release_if_stranded)
+        lease.notify_loss(self._key)
 
     def _cancel_task(self) -> None:
         if not self._has_ended and not self._lease.is_given_up:
@@ -42,7 +43,7 @@ class TaskGuard:
     def end(self) -> bool:
         """Returns whether this guard, and nothing else, has cancelled the current task."""
         self._has_ended = True
-        self._stop()
+        _events.end_wait(self._key)
         if not self._has_cancelled or not self.is_in_its_task():
             return False
         if sys.version_info >= (3, 11):

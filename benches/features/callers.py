@@ -480,12 +480,18 @@ class Http(Caller):
     def leave(self) -> None:
         in_threads(self.release, self.queued, HTTP_CONNECTIONS)
 
-    def leases(self, prefix: str, count: int) -> None:
-        page = answer(self.http, f"/v1/leases?prefix={prefix}")
+    def read_pages(self, things: str, prefix: str, count: int) -> None:
+        page = answer(self.http, f"/v1/{things}?prefix={prefix}")
         while page["next"]:
-            count -= len(page["leases"])
-            page = answer(self.http, f"/v1/leases?{urlencode({'prefix': prefix, 'after': page['next']})}")
-        assert len(page["leases"]) == count
+            count -= len(page[things])
+            page = answer(self.http, f"/v1/{things}?{urlencode({'prefix': prefix, 'after': page['next']})}")
+        assert len(page[things]) == count
+
+    def leases(self, prefix: str, count: int) -> None:
+        self.read_pages("leases", prefix, count)
+
+    def jobs(self, prefix: str, count: int) -> None:
+        self.read_pages("jobs", prefix, count)
 
     def holder(self, name: str) -> None:
         assert answer(self.http, f"/v1/holder?name={name}")["held"]

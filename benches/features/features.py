@@ -261,7 +261,7 @@ FEATURES = [
         (*LIBRARIES, Cli),
     ),
     Feature(("a scheduled job, beside N past runs",), (50, 5000), job, OURS),
-    Feature(("a list of N jobs",), (50, 5000), job_list, (*LIBRARIES, Cli), grows=True),
+    Feature(("a list of N jobs",), (50, 5000), job_list, OURS, grows=True),
     Feature(("N loops begin", "another replica takes them over"), (2, 100), loops, (*LIBRARIES, Cli), grows=True),
     Feature(("a set of N names",), (10, 1024), partial(pair_of_set, "names"), OURS, grows=True),
     Feature(("a set of N subtrees",), (10, 1024), partial(pair_of_set, "subtrees"), OURS, grows=True),

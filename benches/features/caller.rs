@@ -29,7 +29,7 @@ type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error + Send + 
 
 // These three are also in `callers.py`.
 const TTL: Duration = Duration::from_secs(60);
-const JOB_SCHEDULE: &str = "* * * * * *";
+const JOB_SCHEDULE: &str = "@yearly";
 const ACQUIRES_AT_ONCE: usize = 500;
 
 /// It arrives as a list, so the fields have the order of those in `callers.py`.
@@ -58,7 +58,7 @@ impl Request {
             request = request.mode(Mode::Permits { of });
         }
         if self.is_job {
-            request = request.cron(JOB_SCHEDULE);
+            request = request.cron(JOB_SCHEDULE).timezone("UTC");
         }
         if self.watchdog {
             request = request.watchdog();

@@ -46,7 +46,7 @@ SHARED_VARIABLES["LEASEHOLD_DANGER_PLAINTEXT"] = "true"
 
 # These three are also in `caller.rs`.
 TTL_SECONDS = 60
-JOB_SCHEDULE = "* * * * * *"
+JOB_SCHEDULE = "@yearly"
 ACQUIRES_AT_ONCE = 500
 FENCE_TABLE = "CREATE TABLE IF NOT EXISTS fence (name TEXT PRIMARY KEY, token BIGINT NOT NULL, writes BIGINT NOT NULL)"
 
@@ -217,6 +217,7 @@ class Python(Caller):
             "shared": request.shared,
             "permits": request.permits,
             "cron": JOB_SCHEDULE if request.is_job else None,
+            "timezone": "UTC" if request.is_job else None,
             "watchdog": request.watchdog,
             "hold_at_most": request.hold_at_most,
             "yield_to": request.yields,
@@ -525,7 +526,7 @@ class Cli(Command):
         flags += ["--any"] * request.is_any + ["--shared"] * request.shared + ["--watchdog"] * request.watchdog
         flags += [f"--permits={request.permits}"] if request.permits else []
         flags += [f"--hold-at-most={request.hold_at_most}s"] if request.hold_at_most else []
-        flags += [f"--cron={JOB_SCHEDULE}"] if request.is_job else []
+        flags += [f"--cron={JOB_SCHEDULE}", "--timezone=UTC"] if request.is_job else []
         self.leasehold("run", *request.names, *flags, "--", "true")
 
     def leases(self, prefix: str, count: int) -> None:

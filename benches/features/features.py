@@ -95,19 +95,13 @@ def pair_of_set(field: str, caller: Caller, size: int, **options: Any) -> list[f
     return pair(Request(**{field: names("set", size)}, **options), caller)
 
 
-def run_jobs(caller: Caller, size: int) -> None:
-    # A new cluster doesn't run the slot in which it was formed.
-    time.sleep(1)
-    caller.other.time("crowd", each("past", size, is_job=True))
-
-
 def job_list(caller: Caller, size: int) -> list[float]:
-    run_jobs(caller, size)
+    caller.other.time("crowd", each("past", size, is_job=True))
     return repeated(partial(caller.time, "jobs", f"past-{size}/", size))
 
 
 def job(caller: Caller, size: int) -> list[float]:
-    run_jobs(caller, size)
+    caller.other.time("crowd", each("past", size, is_job=True))
     return repeated(lambda: caller.time("pair", Request([f"job/{time.monotonic_ns()}"], is_job=True)))
 
 

@@ -171,7 +171,7 @@ impl LeaseTable {
         reason: EndReason,
         exit_code: Option<i32>,
     ) -> Outcome {
-        match self.locations.get(&id).cloned() {
+        match self.locations.remove(&id) {
             Some(LeaseLocation::Holder(name, token)) => {
                 let chosen = self.end_lease(ctx, &name, token, reason, exit_code);
                 self.grant_to_chosen_then_next(ctx, &name, chosen);
@@ -242,6 +242,7 @@ impl LeaseTable {
         if out_of_tokens {
             return Outcome::Refused(CommandError::OutOfTokens);
         }
+        self.locations.remove(&id);
         self.end_lease(ctx, &name, token, EndReason::Transferred, None);
         match self.grant_to_chosen_then_next(ctx, &name, chosen) {
             Some(to) => Outcome::Transferred { to },
@@ -282,8 +283,8 @@ impl LeaseTable {
         Outcome::Revoked
     }
 
-    /// Ends a lease. In the same step, the caller has to [grant the name](Self::grant_to_chosen_then_next) to the next
-    /// waiters, the returned one first.
+    /// Ends a lease whose location the caller has removed. In the same step, that has to
+    /// [grant the name](Self::grant_to_chosen_then_next) to the next waiters, the returned one first.
     pub(super) fn end_lease(
         &mut self,
         ctx: &mut ApplyContext<'_>,
@@ -342,7 +343,6 @@ impl LeaseTable {
         let (lease_id, token, owner) = (lease.lease_id, lease.token, lease.owner.as_ref().clone());
         self.index_program(|index| index.remove_lease(lease));
         self.by_ttl.remove(lease.ttl_ms, lease_id);
-        self.locations.remove(&lease_id);
         self.tombstones.insert(ctx.index, lease_id, reason.final_state());
         ctx.events.push(Event::Ended {
             name: name.clone(),

@@ -53,10 +53,12 @@ impl LeaseTable {
         for (id, token) in targets.iter().filter_map(|(id, token)| Some((id, (*token)?))) {
             let (name, chosen) = match self.locations.get(id).cloned() {
                 Some(LeaseLocation::Holder(name, current)) if current == token => {
+                    self.locations.remove(id);
                     let chosen = self.end_lease(ctx, &name, token, EndReason::Expired, None);
                     (name, chosen)
                 }
                 Some(LeaseLocation::SetHolder(current)) if current == token => {
+                    self.locations.remove(id);
                     sets.extend(self.end_set_lease(ctx, token, EndReason::Expired));
                     count += 1;
                     continue;

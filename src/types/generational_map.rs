@@ -133,8 +133,9 @@ impl<K: Ord + Hash + Clone, V, Old: OrderedMap<K, V>> GenerationalMap<K, V, Old>
 
     /// Changes the value of a key. If `change` returns true, removes the key, and returns its value.
     pub(crate) fn remove_if(&mut self, key: &K, change: impl FnOnce(&mut V) -> bool) -> Option<V> {
-        if let Entry::Occupied(mut young) = self.young.entry(key.clone()) {
-            return change(young.get_mut()).then(|| young.remove());
+        // It is usually removed, and an `Entry` would take a clone of the key.
+        if let Some((key, mut value)) = self.young.remove_entry(key) {
+            return if change(&mut value) { Some(value) } else { self.young.insert(key, value) };
         }
         if change(self.old.get_mut(key)?) { self.old.remove(key) } else { None }
     }

@@ -157,7 +157,8 @@ impl LeaseTable {
         Freed::of_set(set.members(), waiter.mode, order)
     }
 
-    /// Ends a lease. In the same step, the caller has to [give a turn](Self::grant_to_overlapping) to the waiters.
+    /// Ends a lease whose location the caller has removed. In the same step, that has to [give a turn](Self::grant_to_overlapping) to
+    /// the waiters.
     pub(in crate::state_machine) fn end_set_lease(
         &mut self,
         ctx: &mut ApplyContext<'_>,

@@ -118,12 +118,16 @@ struct PartReceiver {
 }
 
 /// Appends one result for each command of these parts. If the future is dropped, the results so far stay.
-async fn receive_results(parts: Vec<PartReceiver>, results: &mut Vec<Result<Outcome, ConsensusError>>) {
+async fn receive_results<E: From<ConsensusError>>(
+    parts: Vec<PartReceiver>,
+    results: &mut Vec<Result<Outcome, E>>,
+) {
     for PartReceiver { commands, outcomes } in parts {
+        let failures = |error| vec![error; commands].into_iter().map(|error| Err(E::from(error)));
         match outcomes.await {
             Ok(Ok(outcomes)) if outcomes.len() == commands => results.extend(outcomes.into_iter().map(Ok)),
-            Ok(Err(error)) => results.extend(vec![Err(error); commands]),
-            Ok(Ok(_)) | Err(_) => results.extend(vec![Err(stopped()); commands]),
+            Ok(Err(error)) => results.extend(failures(error)),
+            Ok(Ok(_)) | Err(_) => results.extend(failures(stopped())),
         }
     }
 }
@@ -248,7 +252,7 @@ impl ProposalQueue {
     }
 
     /// Returns the results of the commands, in their order. The last ones are missing if the node stops.
-    async fn propose(&self, commands: Vec<Entry>) -> Vec<Result<Outcome, ConsensusError>> {
+    async fn propose<E: From<ConsensusError>>(&self, commands: Vec<Entry>) -> Vec<Result<Outcome, E>> {
         let mut results = Vec::with_capacity(commands.len());
         if commands.is_empty() {
             return results;
@@ -393,8 +397,7 @@ impl Consensus {
         let allowed: Vec<Entry> = allowed.collect();
 
         let count = allowed.len();
-        let proposed = self.proposals.propose(allowed).await;
-        let mut results = Vec::from_iter(proposed.into_iter().map(|result| result.map_err(E::from)));
+        let mut results = self.proposals.propose(allowed).await;
         results.resize_with(count, || Err(stopped().into()));
         for (position, refusal) in refusals {
             results.insert(position, Err(refusal));

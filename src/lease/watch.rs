@@ -8,7 +8,6 @@
 mod shared;
 
 use std::{
-    collections::VecDeque,
     fmt,
     pin::Pin,
     sync::{Arc, Mutex},
@@ -23,7 +22,7 @@ use self::shared::{Delivery, SharedWatch, Subscription};
 use super::{LeaseContext, requester::Requester};
 use crate::{
     error::ReadError,
-    rpc::{Call, Change, ChangeKind, Filter, RequestError, Response},
+    rpc::{Call, Change, ChangeKind, ChangeList, Filter, RequestError, Response},
     runtime::{self, BoxFuture, lock},
     types::{
         Name, NodeId, floor_ms,
@@ -46,6 +45,9 @@ const LIBRARY_WATCHES_MAX: usize = REQUESTS_IN_FLIGHT_MAX / 16;
 /// watch asks one agent, and continues at the next if that one doesn't answer, or is cut off from the majority. Both
 /// may be behind the leader, and log a warning while they reach no majority. If a watch has missed changes, it reports that ([`ChangeKind::CurrentLeases`](crate::events::ChangeKind::CurrentLeases) with
 /// `lagged`).
+///
+/// If many watchers of one agent have the same name or prefix, changes in quick succession reach them together: up to 1 ms later for
+/// each 20 watchers, and at most 100 ms later. The first change after such a time is reported at once.
 ///
 /// A program can have [`CLIENT_WATCHES_MAX`](crate::limits::events::CLIENT_WATCHES_MAX) watches on one client.
 ///
@@ -134,7 +136,7 @@ struct Cursor {
     /// This process's node id in the cluster that `after` belongs to.
     node: NodeId,
     /// Changes that were received but not returned yet.
-    ready: VecDeque<Change>,
+    ready: ChangeList,
     /// Whether a refusal was logged since the last answer.
     is_refused: bool,
     /// Whether it was logged since then that no agent with a majority answers.
@@ -156,7 +158,7 @@ impl Watch {
     fn starting_after(mut self, after: Option<u64>) -> Self {
         self.request = Mutex::default();
         self.cursor.after = after;
-        self.cursor.ready.clear();
+        self.cursor.ready = ChangeList::default();
         self
     }
 
@@ -186,7 +188,9 @@ impl Watch {
     pub async fn next(&mut self) -> Option<Change> {
         // Its copy of the cursor would be out of date.
         self.request = Mutex::default();
-        self.cursor.fill().await;
+        if self.cursor.ready.is_empty() {
+            self.cursor.fill().await;
+        }
         self.cursor.ready.pop_front()
     }
 }
@@ -215,7 +219,7 @@ impl Stream for Watch {
 impl Cursor {
     fn new(requester: Arc<dyn Requester>, filter: Filter, after: Option<u64>) -> Self {
         let node = requester.node_id();
-        let ready = VecDeque::new();
+        let ready = ChangeList::default();
         Self { requester, filter, after, node, ready, is_refused: false, is_stale: false, subscription: None }
     }
 
@@ -232,7 +236,7 @@ impl Cursor {
                     self.ask_agent().await;
                     let Some(index) = self.after else { return };
                     if !subscription.close(gap, index) {
-                        self.ready.clear();
+                        self.ready = ChangeList::default();
                         runtime::sleep(PAUSE).await;
                     }
                 }
@@ -261,7 +265,7 @@ impl Cursor {
         }
     }
 
-    /// Sends one request, which may bring no change. Fails only at a refusal or a stop. Cancel-safe.
+    /// Sends one request, which may bring no change. No change may be ready. Fails only at a refusal or a stop. Cancel-safe.
     async fn ask_once(&mut self) -> Result<(), RequestError> {
         // The cluster may have been replaced by another one, whose indexes have another meaning.
         let node = self.requester.node_id();
@@ -270,10 +274,11 @@ impl Cursor {
         let call = Call::watch(self.filter.clone(), after, floor_ms(POLL));
         match call.send(&*self.requester, POLL + RESPONSE_TIMEOUT).await.result {
             Ok(mut received) => {
-                if let Some(Change { kind: ChangeKind::CurrentLeases { lagged, .. }, .. }) =
-                    received.changes.first_mut()
+                if has_missed
+                    && let Some(Change { kind: ChangeKind::CurrentLeases { lagged, .. }, .. }) =
+                        received.changes.first_mut()
                 {
-                    *lagged |= has_missed;
+                    *lagged = true;
                 }
                 self.node = node;
                 self.is_refused = false;
@@ -288,7 +293,7 @@ impl Cursor {
                 );
                 self.after =
                     if restarts { Some(received.up_to) } else { self.after.max(Some(received.up_to)) };
-                self.ready.extend(received.changes);
+                self.ready = received.changes;
             }
             Err(failure @ (RequestError::Stopped(_) | RequestError::Refused(_))) => return Err(failure),
             // No change is missed, because the next request continues after the same index.
@@ -310,7 +315,7 @@ impl Cursor {
 impl Watch {
     /// The index of the next change, if it has been received already. All changes of one log entry are received together.
     pub(crate) fn next_index(&self) -> Option<u64> {
-        self.cursor.ready.front().map(|change| change.index)
+        self.cursor.ready.first().map(|change| change.index)
     }
 }
 

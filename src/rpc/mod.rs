@@ -2,6 +2,7 @@
 
 mod call;
 mod cause;
+mod change_list;
 mod cluster_history;
 mod error;
 mod fleet;
@@ -20,6 +21,7 @@ mod watch_event;
 
 pub(crate) use self::{
     call::{Call, JoinReply, Page, Responses, first_page},
+    change_list::ChangeList,
     cluster_history::ClusterHistory,
     error::RequestError,
     fleet::{

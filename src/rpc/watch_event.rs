@@ -8,6 +8,7 @@ use bytes::Bytes;
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
 
+use super::ChangeList;
 use crate::{
     codec::Since,
     state_machine::{
@@ -18,7 +19,7 @@ use crate::{
 };
 
 /// The names whose changes a watcher receives.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Filter {
     Name(Name),
     /// All names that start with this prefix. An empty prefix matches every name.
@@ -249,7 +250,7 @@ impl Change {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Changes {
     /// In order. Only the first one can be [`ChangeKind::CurrentLeases`].
-    pub(crate) changes: Vec<Change>,
+    pub(crate) changes: ChangeList,
     /// No change up to this index is missing.
     pub(crate) up_to: u64,
 }

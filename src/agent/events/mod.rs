@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `apply_notifier.rs` | passes each applied entry to the lessor, to this agent's leases, and to waiters |
 //! | `history_gaps.rs` | up to when events may be missing in the history |
+//! | `linger.rs` | fewer answers for many watchers of the same changes |
 //! | `plain_event.rs` | the small form of a frequent event |
 //! | `recent_events.rs` | the latest events, for watches and for the history |
 //! | `watch_server.rs`, `waiting_watches.rs` | answers watches, and wakes those that an event concerns |
@@ -13,6 +14,7 @@ pub(super) mod apply_notifier;
 pub(super) mod history;
 mod history_events;
 mod history_gaps;
+mod linger;
 mod plain_event;
 pub(super) mod recent_events;
 mod waiting_watches;

@@ -175,9 +175,14 @@ impl RecentEvents {
 
     /// The events after this index, in order. `None` if some of them are missing.
     pub(crate) fn after(&self, index: u64) -> Option<impl Iterator<Item = RecentEvent<'_>>> {
-        let start = self.events.partition_point(|header| header.origin.index <= index);
-        let events = self.events.range(start..self.events.len());
+        let end = self.events.len();
+        let events = self.events.range(end - self.count_after(index)..end);
         (index >= self.complete_after).then(|| events.map(|(header, record)| RecentEvent { header, record }))
+    }
+
+    /// The number of events after this index that are still there.
+    pub(super) fn count_after(&self, index: u64) -> usize {
+        self.events.len() - self.events.partition_point(|header| header.origin.index <= index)
     }
 
     /// Adds the events that the history has not taken yet, except for those up to the index `known`. Returns the last index.

@@ -4,7 +4,7 @@ use std::{future::Future, sync::Arc, time::Duration};
 
 use tokio::sync::oneshot;
 
-use super::recent_events::SharedEvents;
+use super::{linger::Linger, recent_events::SharedEvents};
 use crate::{
     agent::context::NodeContext,
     raft::{Consensus, Replica, TableReadGuard},
@@ -23,13 +23,15 @@ pub(crate) struct WatchServer {
     consensus: Consensus,
     replica: Arc<Replica>,
     recent_events: SharedEvents,
+    linger: Linger,
     clock: Arc<dyn Clock>,
 }
 
 impl WatchServer {
     pub(crate) fn new(context: &NodeContext, recent_events: SharedEvents) -> Self {
         let NodeContext { settings, consensus, replica, .. } = context.clone();
-        Self { consensus, replica, recent_events, clock: settings.clock.clone() }
+        let linger = Linger::new(recent_events.clone(), settings.clock.clone());
+        Self { consensus, replica, recent_events, linger, clock: settings.clock.clone() }
     }
 
     /// Waits for changes after this index, and returns them. Returns no changes if the time is over first. Without an
@@ -47,7 +49,13 @@ impl WatchServer {
             return self.current_leases(&self.replica.read(), filter, false);
         };
         let start = self.clock.now();
+        let request = self.linger.open(filter, start, within);
         loop {
+            let search = |after| self.changes_after(&self.replica.read(), filter, after);
+            if let Some(found) = request.gather(after, search).await {
+                return found;
+            }
+
             let left = within.saturating_sub(self.clock.now().since(start));
             let mut waiting = {
                 let reading = self.replica.read();
@@ -90,7 +98,7 @@ impl WatchServer {
             // The changes of one entry stay together, because a watcher continues after an index.
             if event.index() > index {
                 if bytes >= WATCH_ANSWER_BYTES {
-                    return Changes { changes, up_to: index };
+                    return Changes { changes: changes.into(), up_to: index };
                 }
                 (index, bytes_before) = (event.index(), bytes);
             }
@@ -102,7 +110,7 @@ impl WatchServer {
                 return self.current_leases(reading, filter, true);
             }
         }
-        Changes { changes, up_to: reading.index() }
+        Changes { changes: changes.into(), up_to: reading.index() }
     }
 
     fn current_leases(&self, reading: &TableReadGuard<'_>, filter: &Filter, lagged: bool) -> Changes {
@@ -117,7 +125,7 @@ impl WatchServer {
         let index = reading.index();
         let kind = ChangeKind::CurrentLeases { leases, complete: !more, lagged };
         Changes {
-            changes: vec![Change { index, time: clock::wall_now(), kind, set: None, cause: None }],
+            changes: vec![Change { index, time: clock::wall_now(), kind, set: None, cause: None }].into(),
             up_to: index,
         }
     }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use super::{ShardError, context::WorkerContext, view::GroupView};
 use crate::{
-    rpc::{Call, Change, ChangeKind, Changes, Filter, RequestError},
+    rpc::{Call, ChangeKind, ChangeList, Changes, Filter, RequestError},
     runtime,
     state_machine::HolderInfo,
     types::{Name, floor_ms, limits::PAGE_MAX},
@@ -31,7 +31,7 @@ pub(super) enum ViewUpdate {
     /// Replaces the view.
     View(GroupView),
     /// Continues the view.
-    Changes(Vec<Change>),
+    Changes(ChangeList),
 }
 
 /// See the module's documentation. Only for one cluster.

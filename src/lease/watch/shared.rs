@@ -8,7 +8,7 @@
 //! it has a [`Gap`], which it closes by reading the current leases of its name at that position or a later one.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::BTreeMap,
     sync::{Arc, Mutex},
 };
 
@@ -18,7 +18,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::Cursor;
 use crate::{
     lease::requester::Requester,
-    rpc::{Change, Filter, RequestError},
+    rpc::{Change, ChangeList, Filter, RequestError},
     runtime::{self, lock},
     types::{Name, NodeId},
 };
@@ -43,7 +43,7 @@ pub(super) struct SharedWatch {
 /// What waits for one subscriber.
 #[derive(Default)]
 struct Inbox {
-    changes: VecDeque<Change>,
+    changes: Vec<Change>,
     gap: Option<Gap>,
     /// How many gaps it has had.
     gaps: u64,
@@ -63,7 +63,7 @@ pub(super) struct Gap {
 /// What a subscriber does next.
 pub(super) enum Delivery {
     /// It reports these. A change of a subtree above its name may have any name.
-    Changes(VecDeque<Change>),
+    Changes(ChangeList),
     /// It reads the current leases, and calls [`Subscription::close`].
     Gap(Gap),
     /// It watches its own name after all.
@@ -128,7 +128,9 @@ impl Subscription {
         let has_failed = state.has_failed;
         let inbox = state.inboxes.get_mut(&self.key)?;
         match inbox.gap {
-            None if !inbox.changes.is_empty() => Some(Delivery::Changes(std::mem::take(&mut inbox.changes))),
+            None if !inbox.changes.is_empty() => {
+                Some(Delivery::Changes(std::mem::take(&mut inbox.changes).into()))
+            }
             _ if has_failed => Some(Delivery::Failed),
             gap => gap.map(Delivery::Gap),
         }
@@ -170,7 +172,7 @@ impl Inbox {
         if self.changes.len() >= BACKLOG_MAX {
             self.open_gap(change.index);
         } else if change.index > self.read_at {
-            self.changes.push_back(change.clone());
+            self.changes.push(change.clone());
             self.wake.notify_waiters();
         }
     }
@@ -216,7 +218,7 @@ impl Task {
             if self.replaced.is_cancelled() {
                 return;
             }
-            cursor.ready.drain(..).for_each(|change| state.deliver(&change));
+            std::mem::take(&mut cursor.ready).iter().for_each(|change| state.deliver(change));
             state.position = cursor.after.map(|index| (cursor.node, index));
         };
 

@@ -351,7 +351,7 @@ fn encoding_of_responses_matches_golden_files() {
         Response::Status(Box::new(status_golden::report())),
         Response::Index(LARGE),
         Response::Failed(RequestError::Unknown("the leader did not answer in time".into())),
-        Response::Changes(Changes { changes: vec![], up_to: LARGE }),
+        Response::Changes(Changes { changes: vec![].into(), up_to: LARGE }),
         Response::NameReport(Box::new(report())),
         Response::Done,
         Response::Members(vec![MemberReport {

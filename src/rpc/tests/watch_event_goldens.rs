@@ -77,7 +77,10 @@ fn encoding_of_changes_matches_golden_files() {
     golden::check_decoder::<ChangeKind>(&goldens);
     let changes =
         all.map(|kind| Change { index: LARGE, time: time_of(LARGE), kind, set: None, cause: None }).to_vec();
-    golden::check_decoder::<Changes>(&[golden::check("change/changes", &Changes { changes, up_to: LARGE })]);
+    golden::check_decoder::<Changes>(&[golden::check(
+        "change/changes",
+        &Changes { changes: changes.into(), up_to: LARGE },
+    )]);
 }
 
 #[test]

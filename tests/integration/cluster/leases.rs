@@ -295,6 +295,45 @@ async fn watch_continues_from_any_index_at_any_agent() {
 }
 
 #[tokio::test]
+async fn many_watchers_of_one_prefix_get_all_changes_in_few_answers() {
+    const PAIRS: usize = 40;
+    simulate_time();
+    let mut cluster = Cluster::start_in_process(1).await;
+    let agent = &cluster.agents[0];
+
+    // Each reader returns its changes, and the simulated times at which it has got some.
+    let mut readers = Vec::new();
+    for prefix in ["w"].into_iter().chain(["w/"; 500]) {
+        let mut watch = agent.watch_prefix(prefix).await.unwrap();
+        readers.push(tokio::spawn(async move {
+            let (mut changes, mut times) = (Vec::new(), Vec::new());
+            for _ in 0..2 * PAIRS {
+                changes.extend(next_grants_and_ends(&mut watch, 1).await);
+                times.push(tokio::time::Instant::now());
+            }
+            times.dedup();
+            (changes, times)
+        }));
+    }
+
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    for _ in 0..PAIRS {
+        agent.acquire("w/x").await.unwrap().release().await.unwrap();
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+
+    let read = futures_util::future::try_join_all(readers).await.unwrap();
+    let ((all, lone_times), crowd) = read.split_first().unwrap();
+    assert!(lone_times.len() >= PAIRS, "the lone watcher has got {} answers", lone_times.len());
+    for (changes, times) in crowd {
+        assert_eq!(changes, all);
+        assert_eq!(times[0], lone_times[0], "the first change after a quiet time is late");
+        assert!(times.len() < PAIRS / 2, "{} answers", times.len());
+    }
+    cluster.stop_all().await;
+}
+
+#[tokio::test]
 async fn watch_that_lags_gets_the_current_leases() {
     simulate_time();
     let mut cluster = Cluster::start_in_process(1).await;

@@ -189,7 +189,8 @@ impl Watch {
         // Its copy of the cursor would be out of date.
         self.request = Mutex::default();
         if self.cursor.ready.is_empty() {
-            self.cursor.fill().await;
+            // Boxed, because the future of this method is moved for each change.
+            Box::pin(self.cursor.fill()).await;
         }
         self.cursor.ready.pop_front()
     }
@@ -203,6 +204,7 @@ impl Stream for Watch {
         if cursor.ready.is_empty() {
             let mut request = lock(request);
             let filled = request.get_or_insert_with(|| {
+                cursor.ready = ChangeList::default();
                 let mut cursor = cursor.clone();
                 Box::pin(async move {
                     cursor.fill().await;
@@ -223,8 +225,11 @@ impl Cursor {
         Self { requester, filter, after, node, ready, is_refused: false, is_stale: false, subscription: None }
     }
 
-    /// Waits until a change is ready, or until the agent or client has stopped. Cancel-safe.
+    /// Waits until a change is ready again, or until the agent or client has stopped. Cancel-safe.
     async fn fill(&mut self) {
+        // The changes that were returned must take no memory while the watch waits.
+        self.ready = ChangeList::default();
+
         while self.ready.is_empty()
             && let Some(subscription) = self.subscription.clone()
         {

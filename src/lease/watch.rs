@@ -1,7 +1,7 @@
 //! [`Watch`]: the changes of a name, or of all names with a prefix, in order and without gaps.
 //!
 //! Each change has the log index of its entry, which is the same on every agent. A watcher asks an agent for the
-//! changes after the last index that it knows. The agent answers from its replica as soon as there are any. So a
+//! changes after the last index that it knows. The agent answers from its replica when there are any. So a
 //! client can continue at another agent. Agents remember a limited number of changes. A watcher that needs older ones
 //! gets the current leases instead, marked as `lagged`.
 

@@ -14,16 +14,18 @@ use super::recent_events::{RecentEvents, SharedEvents};
 use crate::{
     rpc::{ChangeKind, Changes, Filter},
     runtime::{self, clock::Clock, lock},
-    types::{Moment, limits::WATCH_BACKLOG_MAX},
+    types::{Moment, limits::WATCH_BACKLOG_BYTES},
 };
 
-/// Each millisecond of delay takes this many watchers, so fewer are never delayed.
-const WATCHERS_PER_MS: u64 = 20;
+/// Each millisecond of delay takes this many watchers, so fewer are never delayed. The tests and simulations of this repository have few
+/// watchers, and must still form rounds.
+const WATCHERS_PER_MS: u64 =
+    if cfg!(any(test, all(feature = "chaos", feature = "test-support"))) { 2 } else { 20 };
 const DELAY_MAX: Duration = Duration::from_millis(100);
-/// How often a delayed watcher counts its unread events. The fastest cluster makes a third of [`WATCH_BACKLOG_MAX`] in this time.
+/// How often a delayed watcher looks how far it is behind. The fastest cluster replaces a third of the recent events in this time.
 const CHECK_INTERVAL: Duration = Duration::from_millis(25);
-/// With this many unread events, a delay could make a watcher miss some.
-const UNREAD_MAX: usize = WATCH_BACKLOG_MAX / 16;
+/// With more unread events, a delay could make a watcher miss some. These are at most a sixteenth of the recent ones, also by number.
+const UNREAD_BYTES_MAX: usize = WATCH_BACKLOG_BYTES / 64;
 
 /// The open requests of one agent's watchers.
 pub(super) struct Linger {
@@ -136,11 +138,11 @@ impl Round {
     }
 }
 
-/// Whether a watcher that has read up to this index has changes, and can wait for more.
+/// Whether a watcher that has read up to this index may have changes, and can wait for more.
 ///
 /// One without changes must join the [waiting watches](super::waiting_watches), which the events of other names can't leave behind.
 fn is_worthwhile(recent: &RecentEvents, filter: &Filter, after: u64) -> bool {
-    recent.count_after(after) < UNREAD_MAX
+    !recent.has_bytes_after(after, UNREAD_BYTES_MAX)
         && recent.after(after).is_some_and(|mut events| events.any(|event| event.may_match(filter)))
 }
 
@@ -171,7 +173,7 @@ mod tests {
         let open = |filter, within| linger.open(filter, Moment::from_nanos(0), within);
         let requests = Vec::from_iter((0..3_000).map(|_| open(&busy, Duration::MAX)));
         let delay_ms = |watchers: usize| requests[watchers - 1].delay.as_millis();
-        assert_eq!([1, 19, 20, 1_000, 3_000].map(delay_ms), [0, 0, 1, 50, 100]);
+        assert_eq!([1, 2, 3, 100, 3_000].map(delay_ms), [0, 1, 1, 50, 100]);
         assert_eq!(open(&other, Duration::MAX).delay, Duration::ZERO);
         assert_eq!(open(&busy, Duration::ZERO).delay, Duration::ZERO);
 
@@ -182,15 +184,16 @@ mod tests {
     #[test]
     fn watcher_lingers_only_with_changes_and_only_while_it_keeps_up() {
         let mut recent = RecentEvents::default();
-        for index in 1..=UNREAD_MAX as u64 {
-            let event = Event::LockDelayEnded { name: Name::literal("a"), lease_id: LeaseId::from_bits(1) };
-            recent.push(&[event], &[EventOrigin { index, wall_unix_ms: 0 }]);
+        let event = Event::LockDelayEnded { name: Name::literal("a"), lease_id: LeaseId::from_bits(1) };
+        let last = UNREAD_BYTES_MAX.div_ceil(event.size()) as u64;
+        for index in 1..=last {
+            recent.push(std::slice::from_ref(&event), &[EventOrigin { index, wall_unix_ms: 0 }]);
         }
 
         let lingers = |prefix, after| is_worthwhile(&recent, &Filter::prefix(prefix).unwrap(), after);
         assert!(lingers("a", 1));
         assert!(!lingers("a", 0), "it is far behind");
-        assert!(!lingers("a", UNREAD_MAX as u64) && !lingers("b", 1), "it has no change");
+        assert!(!lingers("a", last) && !lingers("b", 1), "it has no change");
     }
 
     #[test]

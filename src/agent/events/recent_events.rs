@@ -175,14 +175,19 @@ impl RecentEvents {
 
     /// The events after this index, in order. `None` if some of them are missing.
     pub(crate) fn after(&self, index: u64) -> Option<impl Iterator<Item = RecentEvent<'_>>> {
-        let end = self.events.len();
-        let events = self.events.range(end - self.count_after(index)..end);
+        let start = self.events.partition_point(|header| header.origin.index <= index);
+        let events = self.events.range(start..self.events.len());
         (index >= self.complete_after).then(|| events.map(|(header, record)| RecentEvent { header, record }))
     }
 
-    /// The number of events after this index that are still there.
-    pub(super) fn count_after(&self, index: u64) -> usize {
-        self.events.len() - self.events.partition_point(|header| header.origin.index <= index)
+    /// Whether the events after this index have at least this [size](Event::size).
+    pub(super) fn has_bytes_after(&self, index: u64, bytes: usize) -> bool {
+        let later = self.events.headers().rev().take_while(|header| header.origin.index > index);
+        let mut sum = 0;
+        later.map(|header| header.size as usize).any(|size| {
+            sum += size;
+            sum >= bytes
+        })
     }
 
     /// Adds the events that the history has not taken yet, except for those up to the index `known`. Returns the last index.

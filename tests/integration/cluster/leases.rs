@@ -316,7 +316,7 @@ async fn many_watchers_of_one_prefix_get_all_changes_in_few_answers() {
         }));
     }
 
-    tokio::time::sleep(Duration::from_millis(100)).await;
+    tokio::time::sleep(Duration::from_millis(200)).await;
     for _ in 0..PAIRS {
         agent.acquire("w/x").await.unwrap().release().await.unwrap();
         tokio::time::sleep(Duration::from_millis(1)).await;

@@ -47,6 +47,19 @@ def test_calls_that_end_together_wake_their_loop_once() -> None:
     assert woken == [0, 2]
 
 
+def test_interrupted_loop_wakes_the_other_calls_when_it_runs_again() -> None:
+    def interrupt() -> None:
+        raise KeyboardInterrupt
+
+    with closing(asyncio.new_event_loop()) as loop:
+        woken = loop.create_future()
+        wakes = [interrupt, partial(woken.set_result, "woken")]
+        _events._deliver([_events.begin_wait(loop, wake, lambda: None) for wake in wakes])
+        with pytest.raises(KeyboardInterrupt):
+            loop.run_forever()
+        assert loop.run_until_complete(asyncio.wait_for(woken, PATIENCE)) == "woken"
+
+
 def test_cancelled_task_leaves_the_queue(client: Client, other: Client, name: str) -> None:
     async def work() -> None:
         changes = await other.awatch(name)

@@ -231,6 +231,19 @@ def test_lease_that_ends_before_the_next_request_is_never_indexed(
     assert indexed == [f"{name}/outer"]
 
 
+def test_short_pairs_remove_ended_leases_from_the_index(client: Client, name: str) -> None:
+    def work() -> list[bool]:
+        with client.lock(f"{name}/outer", ttl=LONG), client.lock(name, ttl=LONG):
+            holdings = _owners._holdings[_owners.current_thread()]
+        was_empty = holdings.is_empty()
+        for _ in range(_owners._PRUNE_AFTER_MIN):
+            client.lock(name, ttl=LONG).acquire().release()
+        return [was_empty, holdings.is_empty()]
+
+    with ThreadPoolExecutor() as pool:
+        assert pool.submit(work).result() == [False, True]
+
+
 def test_tasks_without_a_further_request_leave_few_records(
     client: Client, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -92,9 +92,16 @@ def _deliver(keys: list[int]) -> None:
 
 
 def _wake_loop(loop: asyncio.AbstractEventLoop, waits: list[_LoopWait]) -> None:
+    left = iter(waits)
+
     def wake_all() -> None:
-        for waiting in waits:
-            waiting.wake()
+        try:
+            for waiting in left:
+                waiting.wake()
+        except BaseException:
+            # A program can run its loop again after Ctrl-C, and no event comes twice.
+            loop.call_soon(wake_all)
+            raise
 
     try:
         loop.call_soon_threadsafe(wake_all)

@@ -306,9 +306,13 @@ class Lease:
     ) -> None:
         self._was_released = True
         _held_leases.forget(self)
-        was_cancelled_by_guard = guard is not None and guard.end() and kind is asyncio.CancelledError
         try:
-            release = release or self._release_block(_exit_code_of_block(kind, error))
+            # The guard ends last. After an interruption before the release, nothing else would end the lease.
+            try:
+                release = release or self._release_block(_exit_code_of_block(kind, error))
+            finally:
+                was_cancelled_by_guard = guard is not None and guard.end() and kind is asyncio.CancelledError
+
             # A coroutine that is closed from outside, as by the garbage collector, can't wait any more.
             if kind is not GeneratorExit or (guard is not None and guard.is_in_its_task()):
                 await _events.result(release)

@@ -192,6 +192,7 @@ class _Holdings:
             self.catch_up(None)
         self._unindexed.setdefault(task, []).append(holding)
         self._unindexed_count += 1
+        self._count_addition()
 
     def catch_up(self, tasks: Iterable[object] | None) -> None:
         """Adds the valid leases of these tasks to the index, or those of all."""
@@ -229,7 +230,9 @@ class _Holdings:
             for root in _roots_above(part[0]):
                 self._below.setdefault(root, {})[part] = by_task
         by_task.setdefault(task, []).append(holding)
+        self._count_addition()
 
+    def _count_addition(self) -> None:
         self._additions_until_pruning -= 1
         if self._additions_until_pruning <= 0:
             self._prune()

@@ -71,8 +71,8 @@ class Lock:
     A lock that is dropped without any use gets a warning, too.
 
     A lease ends with its block, also after an exception, a cancellation or Ctrl-C. A block can end in another thread or
-    task, as a dependency of FastAPI does. If the lease is revoked, `check` fails at once, and the next holder waits
-    until the block has ended or the lease has expired.
+    task, as a dependency of FastAPI does. If the lease is revoked, `check` fails: in an agent at once, and in a client
+    from its next renewal on. The next holder waits until the block has ended or the lease has expired.
 
     A cancellation or a timeout doesn't stop a call of `run_in_executor`, `asyncio.to_thread` or `sync_to_async`. So if
     a block ends before such a call that began in it, `check` fails from then on, but the name and the watchdog stay

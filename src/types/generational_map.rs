@@ -3,6 +3,9 @@
 //! Most leases end within a millisecond, and nobody reads them in order meanwhile. So a new key is *young*, and lies in a hash
 //! table. When that is full, its keys are *promoted* to an ordered map. An ordered read merges both.
 //!
+//! A key that stays costs two searches in the ordered map: at its insertion, and at its promotion. A full hash table shows that keys stay,
+//! so the next ones go straight to the ordered map.
+//!
 //! No result and no order depends on the hash function, or on the generation of a key. So replicas stay equal (rule L8), and
 //! simulations can be replayed.
 //!
@@ -27,6 +30,8 @@ use super::block_map::BlockMap;
 /// tests and simulations of this repository have few leases, and must still reach both generations.
 const YOUNG_MAX: usize =
     if cfg!(any(test, all(feature = "chaos", feature = "test-support"))) { 4 } else { 1_536 };
+/// So many insertions skip the young generation after it was full.
+const DIRECT_INSERTIONS: usize = 8 * YOUNG_MAX;
 
 /// An ordered map whose new keys are quick to insert, find and remove. Each key is in one generation.
 #[derive(Clone)]
@@ -35,6 +40,8 @@ pub(crate) struct GenerationalMap<K, V, Old = BlockMap<K, V>> {
     /// The smallest key that was inserted since the last promotion. It may have been removed.
     young_min: Option<K>,
     old: Old,
+    /// How many of the next insertions go to `old`. Until they have, no key is young.
+    direct_insertions: usize,
 }
 
 /// The same for keys that aren't `Copy`.
@@ -93,7 +100,7 @@ impl_ordered_map!(BTreeMap, Ord);
 
 impl<K, V, Old: Default> Default for GenerationalMap<K, V, Old> {
     fn default() -> Self {
-        Self { young: HashMap::default(), young_min: None, old: Old::default() }
+        Self { young: HashMap::default(), young_min: None, old: Old::default(), direct_insertions: 0 }
     }
 }
 
@@ -116,18 +123,12 @@ impl<K: Ord + Hash + Clone, V, Old: OrderedMap<K, V>> GenerationalMap<K, V, Old>
 
     /// Sets the value of a key, and returns its old value.
     pub(crate) fn insert(&mut self, key: K, value: V) -> Option<V> {
-        self.make_room_for(&key);
+        if !self.admit_young(&key) {
+            return self.old.insert(key, value);
+        }
         match self.old.get_mut(&key) {
             Some(old) => Some(mem::replace(old, value)),
             None => self.young.insert(key, value),
-        }
-    }
-
-    pub(crate) fn get_or_insert_with(&mut self, key: K, new: impl FnOnce() -> V) -> &mut V {
-        self.make_room_for(&key);
-        match self.young.entry(key) {
-            Entry::Occupied(young) => young.into_mut(),
-            Entry::Vacant(vacant) => self.old.get_mut(vacant.key()).unwrap_or_else(|| vacant.insert(new())),
         }
     }
 
@@ -172,13 +173,21 @@ impl<K: Ord + Hash + Clone, V, Old: OrderedMap<K, V>> GenerationalMap<K, V, Old>
         &mut self.old
     }
 
-    fn make_room_for(&mut self, key: &K) {
+    /// Prepares an insertion. Returns whether a new key gets into the young generation.
+    fn admit_young(&mut self, key: &K) -> bool {
         if self.young.len() >= YOUNG_MAX {
             self.promote();
+            self.direct_insertions = DIRECT_INSERTIONS;
         }
+        if self.direct_insertions > 0 {
+            self.direct_insertions -= 1;
+            return false;
+        }
+
         if self.young_min.as_ref().is_none_or(|min| key < min) {
             self.young_min = Some(key.clone());
         }
+        true
     }
 }
 
@@ -208,7 +217,17 @@ impl<K: Ord + Hash + Copy, V> GenerationalMap<K, V> {
     }
 }
 
-impl<K: Ord + Hash, V> GenerationalTree<K, V> {
+impl<K: Ord + Hash + Clone, V> GenerationalTree<K, V> {
+    pub(crate) fn get_or_insert_with(&mut self, key: K, new: impl FnOnce() -> V) -> &mut V {
+        if !self.admit_young(&key) {
+            return self.old.entry(key).or_insert_with(new);
+        }
+        match self.young.entry(key) {
+            Entry::Occupied(young) => young.into_mut(),
+            Entry::Vacant(vacant) => self.old.get_mut(vacant.key()).unwrap_or_else(|| vacant.insert(new())),
+        }
+    }
+
     pub(crate) fn get_key_value(&self, key: &K) -> Option<(&K, &V)> {
         self.young.get_key_value(key).or_else(|| self.old.get_key_value(key))
     }
@@ -297,6 +316,16 @@ mod tests {
         }
     }
 
+    #[test]
+    fn keys_skip_the_young_generation_for_a_time_after_it_was_full() {
+        let mut map = GenerationalMap::<usize, ()>::default();
+        let young_counts = Vec::from_iter((0..YOUNG_MAX + DIRECT_INSERTIONS + 1).map(|key| {
+            map.insert(key, ());
+            map.young.len()
+        }));
+        assert_eq!(young_counts, [vec![1, 2, 3, 4], vec![0; DIRECT_INSERTIONS], vec![1]].concat());
+    }
+
     proptest! {
         #[test]
         fn behaves_like_a_btree_map(
@@ -309,8 +338,7 @@ mod tests {
                 prop_assert_eq!(map.first_if(is_early), first);
 
                 match operation {
-                    0..4 => prop_assert_eq!(map.insert(key, value), expected.insert(key, value)),
-                    4..6 => prop_assert_eq!(map.get_or_insert_with(key, || value), expected.entry(key).or_insert(value)),
+                    0..6 => prop_assert_eq!(map.insert(key, value), expected.insert(key, value)),
                     6..8 => {
                         let change = |old: &mut u32| { *old ^= value; old.is_multiple_of(2) };
                         let removed = expected.extract_if(key..=key, |_, old| change(old)).next();
@@ -340,7 +368,12 @@ mod tests {
         ) {
             let (mut map, mut expected) = (GenerationalTree::default(), BTreeMap::new());
             for (value, key) in keys.into_iter().enumerate() {
-                prop_assert_eq!(map.insert(key.clone(), value), expected.insert(key.clone(), value));
+                if value % 2 == 0 {
+                    prop_assert_eq!(map.insert(key.clone(), value), expected.insert(key.clone(), value));
+                } else {
+                    let found = map.get_or_insert_with(key.clone(), || value);
+                    prop_assert_eq!(found, expected.entry(key.clone()).or_insert(value));
+                }
                 prop_assert_eq!(map.get_key_value(&key), expected.get_key_value(&key));
             }
 
